@@ -153,9 +153,7 @@ func (c *call) ask(t *testing.T, dir string) control.Answer {
 			sum := sha256.Sum256([]byte(name))
 			return accounts.LoginHash(sum[:])
 		}
-		s.SearchLogs = func(ctx context.Context, q logsearch.Query) logsearch.Result {
-			return logsearch.Search(ctx, inputs, q)
-		}
+		s.SearchLogs = searchFile(path)
 		return s, inputs
 	}
 

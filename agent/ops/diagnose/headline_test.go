@@ -125,7 +125,7 @@ var headlineConditions = map[string]func(*Service){
 func newHeadlineService(t *testing.T, logs logsearch.Result, conditions ...string) *Service {
 	s := serviceWithFailures(t, "192.0.2.20", "emil", "bob@ours.example")
 	s.HashLogin = s.Logins.HashKey
-	s.SearchLogs = func(context.Context, logsearch.Query) logsearch.Result { return logs }
+	s.SearchLogs = searchEach(func(logsearch.Query) logsearch.Result { return logs })
 	for login, client := range map[string]string{"anna@ours.example": "192.0.2.20", "bob@ours.example": "198.18.0.1"} {
 		event := maillog.Event{Kind: maillog.AuthSuccess, Login: []byte(login), Source: netip.MustParseAddr(client)}
 		s.Logins.Observe(&event, now.Add(-72*time.Hour))

@@ -111,8 +111,8 @@ func (s *Service) LookUpAccount(ctx context.Context, login string) *AccountState
 // accountState combines this node's incidents with the responses of the peers.
 func (s *Service) accountState(login string, keys []string, peers []peerLogins) *AccountState {
 	state := &AccountState{login: control.Printable(login), isClustered: len(peers) > 0}
-	isWanted := func(key string) bool { return slices.Contains(keys, key) }
-	self := peerLogins{node: s.Node, incidents: s.localIncidents(isWanted)}
+	self := peerLogins{node: s.Node}
+	self.Incidents = s.localIncidents(isAmong(keys))
 
 	responses := append([]peerLogins{self}, peers...)
 	slices.SortFunc(responses, func(a, b peerLogins) int { return cmp.Compare(a.node, b.node) })
@@ -120,10 +120,10 @@ func (s *Service) accountState(login string, keys []string, peers []peerLogins) 
 		switch {
 		case response.err != nil:
 			state.silent = append(state.silent, response.node)
-		case !slices.ContainsFunc(response.incidents, incident.isLocked):
+		case !slices.ContainsFunc(response.Incidents, incident.isLocked):
 			state.notLockedOn = append(state.notLockedOn, response.node)
 		}
-		for _, in := range response.incidents {
+		for _, in := range response.Incidents {
 			state.incidents = append(state.incidents, nodeIncident{in, response.node})
 		}
 	}
@@ -205,55 +205,4 @@ func (a *AccountState) place(nodes ...string) string {
 		return ""
 	}
 	return " on " + control.SummarizeNames(nodes)
-}
-
-// joinSentences joins the sentences that are not empty.
-func joinSentences(sentences ...string) string {
-	return strings.Join(slices.DeleteFunc(sentences, func(s string) bool { return s == "" }), " ")
-}
-
-// addIncidents starts the answer with the incidents of the account that it is about, and names the unchecked nodes.
-func (inq *inquiry) addIncidents() {
-	answer := &inq.answer
-	state := inq.account
-	if state == nil && inq.Logins != nil && strings.Contains(answer.About, "@") { // the sender in a pasted text
-		state = inq.LookUpAccount(inq.ctx, answer.About)
-	}
-
-	switch {
-	case state == nil:
-	case len(state.incidents) > 0:
-		inq.concludeIncidents(state)
-	case answer.Account:
-		inq.statement.Add("incidents", state.Describe())
-	}
-}
-
-// concludeIncidents starts the answer with the incidents in state, which must have at least one.
-func (inq *inquiry) concludeIncidents(state *AccountState) {
-	answer := &inq.answer
-	first := state.incidents[0]
-	answer.Lock = first.Lock
-	answer.NotLockedOn = state.notLockedOn
-
-	// That none of its addresses is blocked would only distract from a compromise.
-	if first.isCompromise() && answer.Result == control.ResultOwn && inq.remedy == "" {
-		inq.statement = control.Statement{}
-	}
-
-	effect := ""
-	if first.isLocked() {
-		effect = "Its owner cannot log in" + state.place(first.node) + " until an administrator unlocks it."
-	}
-	text := joinSentences(state.Describe(), effect)
-	if first.isCompromise() || answer.Result == control.ResultOwn {
-		inq.statement.Supersede(text, "blocks", "")
-		if headline := state.headline(answer.Result == control.ResultBlocked); headline != text {
-			inq.statement.Shorten(headline, control.Detail{Label: "incidents", Text: text})
-		}
-	} else {
-		inq.statement.Prepend("incidents", text)
-	}
-	inq.addNote("For the incident and the next steps, run `mxshieldctl accounts` with the login name%s.",
-		state.place(first.node))
 }

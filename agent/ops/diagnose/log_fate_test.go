@@ -1,7 +1,6 @@
 package diagnose
 
 import (
-	"context"
 	"os"
 	"path/filepath"
 	"strings"
@@ -12,8 +11,6 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/logs/logsearch"
-	"github.com/mxshield/mxshield/agent/logs/stream"
-	"github.com/mxshield/mxshield/agent/logs/tail"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
@@ -30,9 +27,7 @@ func askWithLog(t *testing.T, lines string) control.Answer {
 
 	s := newTestService(t, logsearch.Result{})
 	s.Resolver = zoneResolver{"firm.example.TXT": {&dns.TXT{Txt: []string{"v=spf1 ip4:198.51.100.70 -all"}}}}
-	s.SearchLogs = func(ctx context.Context, q logsearch.Query) logsearch.Result {
-		return logsearch.Search(ctx, []stream.Input{tail.NewFile(path, tail.FileOptions{})}, q)
-	}
+	s.SearchLogs = searchFile(path)
 	return s.Diagnose(t.Context(), "joe@firm.example")
 }
 

@@ -1,10 +1,9 @@
 package diagnose
 
 import (
-	"net/netip"
+	"slices"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/logs/logsearch"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
@@ -17,15 +16,12 @@ import (
 type logEvidence struct {
 	own          logsearch.Latest // mail of the queried mailbox, domain or IP address
 	others       logsearch.Latest // mail of other addresses in the mailbox's domain
-	unattributed logsearch.Latest // mail of the domain on peers that cannot tell its addresses apart
 	isComplete   bool             // every log of every node was searched
 	omitsServers bool             // the search has not covered the rejected connections of all servers
 
 	hasUnknownServer bool // this node's mail may be in lines that the search cannot read
 
-	isListed func(netip.Addr) bool // the sender's DNS names the host
-	isInPool func(netip.Addr) bool // it names the host only as part of a wide network
-	hasSPF   bool
+	dns Senders // the hosts that the DNS lists for the sender's domain
 }
 
 // A finding is what the logs decide about the caller's mail.
@@ -39,21 +35,19 @@ const (
 	foundOnlyOutside             // the sender's last message came from outside its SPF record, and may be forged
 	foundOthersAccepted          // the sender has no mail, but another address in its domain has
 	doubtOutsideRejected         // two hosts have sent mail, one from outside the SPF record, and one was rejected
-	doubtOthersRejected          // the rejected message is, or may be, from another address
+	doubtOthersRejected          // the rejected message is from another address
 	doubtIncomplete              // the sender's mail may be in a log that was not searched
 )
 
-// result returns the result of an answer that a finding about the message m decides.
-func (f finding) result(m *logsearch.Match) control.AskResult {
-	switch {
-	case f >= doubtOutsideRejected:
-		return control.ResultUnclear
-	case m != nil && m.HasMixedFate(): // the other copy may be the caller's, or only that of an archive
-		return control.ResultUnclear
-	case m == nil || m.IsAccepted():
-		return control.ResultFree
-	}
-	return control.ResultRefused
+// isDoubt reports whether a finding about the message m leaves the fate of the caller's mail open. If a message has
+// failed for only some recipients, the other copy may be the caller's, or only that of an archive.
+func (f finding) isDoubt(m *logsearch.Match) bool {
+	return f >= doubtOutsideRejected || m != nil && m.HasMixedFate()
+}
+
+// isRejection reports whether a finding about the message m decides that the caller's mail was not delivered.
+func (f finding) isRejection(m *logsearch.Match) bool {
+	return m != nil && !m.IsAccepted() && !f.isDoubt(m)
 }
 
 // sameIncident is the time within which a forger's later message does not hide a rejection of the real server. It is
@@ -67,18 +61,17 @@ const sameIncident = 24 * time.Hour
 //     is one, came earlier and from that server. If there is none, no message from outside came sameIncident later,
 //     and the rejection is not that of a connection from a provider's pool.
 //  2. The sender has no mail; see weighOthers.
-//  3. A peer that cannot tell addresses apart has rejected a later message of the domain.
-//  4. The last message came from outside a strict SPF record, and not within sameIncident of a rejection from inside.
+//  3. The last message came from outside a strict SPF record, and not within sameIncident of a rejection from inside.
 //     It decides if there is no other message, or if both were accepted.
-//  5. The last message from inside was accepted.
-//  6. It was rejected. That is in doubt if it came from outside a lax record, and another host's mail was accepted.
+//  4. The last message from inside was accepted.
+//  5. It was rejected. That is in doubt if it came from outside a lax record, and another host's mail was accepted.
 func weigh(e *logEvidence) (finding, *logsearch.Match) {
 	inside := logsearch.Later(e.own.Rejected, e.own.Accepted)
 	last := logsearch.Later(inside, e.own.Unauthorized)
 
 	if m := e.rejectedServer(); m != nil && logsearch.Later(inside, m) == m {
 		isOld := last != nil && last.Time.Sub(m.Time) >= sameIncident
-		isShared := m.IsAtConnect && e.isInPool(m.Source) // the connection was probably for another customer
+		isShared := m.IsAtConnect && e.dns.isInPool(m.Source) // the connection was probably for another customer
 		if inside == nil && !isOld && !isShared || inside != nil && inside.Source == m.Source {
 			return foundServerRejected, m
 		}
@@ -86,9 +79,6 @@ func weigh(e *logEvidence) (finding, *logsearch.Match) {
 
 	if last == nil {
 		return weighOthers(e)
-	}
-	if m := e.unattributed.Rejected; logsearch.Later(last, m) != last {
-		return doubtOthersRejected, m
 	}
 
 	// A host outside a strict SPF record may be a forger, or a server that the sender has forgotten to add.
@@ -105,7 +95,7 @@ func weigh(e *logEvidence) (finding, *logsearch.Match) {
 
 	// The same holds for a host outside a lax record.
 	hasOtherHost := e.own.Accepted != nil && e.own.Accepted.Source != inside.Source
-	if e.hasSPF && inside.IsFromPublicServer() && !e.isListed(inside.Source) && hasOtherHost {
+	if e.dns.hasSPF() && inside.IsFromPublicServer() && !e.dns.isListed(inside.Source) && hasOtherHost {
 		return doubtOutsideRejected, inside
 	}
 	return foundRejected, inside
@@ -114,11 +104,11 @@ func weigh(e *logEvidence) (finding, *logsearch.Match) {
 // weighOthers is like weigh, if the logs have no mail from the sender itself. A newsletter or a shop often sends from
 // another address than its recipients see, so a rejection of any address may be the caller's.
 func weighOthers(e *logEvidence) (finding, *logsearch.Match) {
-	last := logsearch.Later(e.others.Last(), e.unattributed.Last())
+	last := e.others.Last()
 	switch {
 	case last != nil && !last.IsAccepted():
 		return doubtOthersRejected, last
-	case !e.isComplete || e.unattributed.Last() != nil:
+	case !e.isComplete:
 		return doubtIncomplete, last
 	case last != nil:
 		return foundOthersAccepted, last
@@ -129,10 +119,8 @@ func weighOthers(e *logEvidence) (finding, *logsearch.Match) {
 // rejectedServer returns the last message of another address, if its rejection affects all mail of a server that the
 // sender's DNS names. Otherwise it returns nil.
 func (e *logEvidence) rejectedServer() *logsearch.Match {
-	others := e.others
-	others.Merge(e.unattributed)
-	m := logsearch.Later(others.Rejected, others.Accepted)
-	if m == nil || m.IsAccepted() || !affectsAllMail(m) || !e.isListed(m.Source) {
+	m := logsearch.Later(e.others.Rejected, e.others.Accepted)
+	if m == nil || m.IsAccepted() || !affectsAllMail(m) || !e.dns.isListed(m.Source) {
 		return nil
 	}
 	return m
@@ -143,4 +131,20 @@ func affectsAllMail(m *logsearch.Match) bool {
 	kind, _ := recognizeMatch(m)
 	isDeniedAccess := m.IsAtConnect && !m.IsTemporary
 	return m.Failure == "" && (isDeniedAccess || m.DNSBLFailed || kind == maillog.DNSBLReject || kind == maillog.NoRDNS)
+}
+
+// isAboutOneAttempt reports whether a rejection does not concern the sender's other mail.
+func isAboutOneAttempt(m *logsearch.Match) bool {
+	kinds := []maillog.Kind{
+		maillog.UnknownRecipient, maillog.RelayDenied, maillog.Trap, maillog.Greylisted, maillog.RateLimit,
+	}
+	return slices.Contains(kinds, m.Kind)
+}
+
+// shown returns the mail that an answer shows. Without mail from the mailbox itself, that is the mail of its domain.
+func (e *logEvidence) shown() logsearch.Latest {
+	if e.own.Last() != nil {
+		return e.own
+	}
+	return e.others
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/logs/logsearch"
+	"github.com/mxshield/mxshield/agent/ops/diagnose/pasted"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
@@ -35,12 +36,12 @@ func TestWeigh(t *testing.T) {
 
 	const free, rejected, unclear = control.ResultFree, control.ResultRefused, control.ResultUnclear
 	for _, tt := range []struct {
-		name                      string
-		own, others, unattributed latest
-		isIncomplete, lacksSPF    bool
-		want                      finding
-		about                     *logsearch.Match
-		result                    control.AskResult
+		name                   string
+		own, others            latest
+		isIncomplete, lacksSPF bool
+		want                   finding
+		about                  *logsearch.Match
+		result                 control.AskResult
 	}{
 		{name: "no mail on any node", want: foundNothing, result: free},
 		{name: "no mail, but a node is missing", isIncomplete: true, want: doubtIncomplete, result: unclear},
@@ -139,29 +140,21 @@ func TestWeigh(t *testing.T) {
 			own:  latest{Rejected: oldTypo, Unauthorized: outsideAccepted},
 			want: doubtOutsideRejected, about: outsideAccepted, result: unclear,
 		},
-		{
-			name: "a peer with another key has a later rejection",
-			own:  latest{Accepted: accepted}, unattributed: latest{Rejected: newTypo},
-			want: doubtOthersRejected, about: newTypo, result: unclear,
-		},
-		{
-			name:         "only a peer with another key has mail",
-			unattributed: latest{Accepted: accepted},
-			want:         doubtIncomplete, about: accepted, result: unclear,
-		},
 	} {
+		record := Sender{Prefix: pasted.HostPrefix(server), FoundBy: BySPF}
+		if tt.lacksSPF {
+			record.FoundBy = ByMX
+		}
 		got, about := weigh(&logEvidence{
-			own:          tt.own,
-			others:       tt.others,
-			unattributed: tt.unattributed,
-			isComplete:   !tt.isIncomplete,
-			isListed:     func(a netip.Addr) bool { return a == server },
-			isInPool:     func(netip.Addr) bool { return false },
-			hasSPF:       !tt.lacksSPF,
+			own:        tt.own,
+			others:     tt.others,
+			isComplete: !tt.isIncomplete,
+			dns:        Senders{All: []Sender{record}},
 		})
-		if got != tt.want || about != tt.about || got.result(about) != tt.result {
+		result, _ := decide(&findings{found: got, match: about, unlisted: 1})
+		if got != tt.want || about != tt.about || result != tt.result {
 			t.Errorf("%s: got finding %d (%s) about %+v, want %d (%s) about %+v",
-				tt.name, got, got.result(about), about, tt.want, tt.result, tt.about)
+				tt.name, got, result, about, tt.want, tt.result, tt.about)
 		}
 	}
 }

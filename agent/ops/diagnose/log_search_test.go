@@ -60,13 +60,13 @@ func TestDiagnoseSearchesPeerLogs(t *testing.T) {
 			peers:  fakePeers{"mx2": blocked, "mx3": "{}"},
 			result: control.ResultBlocked,
 			words:  "192.0.2.20",
-			note:   "mx2 could be asked only about the whole domain",
+			note:   "could be asked only about the whole domain",
 		},
 		{
 			text:   "joe@friend.example",
 			peers:  fakePeers{"mx2": accepted},
 			result: control.ResultUnclear,
-			words:  "on mx2 accepted a message from this domain",
+			words:  "The logs on mx2 were not searched",
 			note:   "only about the whole domain",
 		},
 		{
@@ -151,12 +151,13 @@ func TestDiagnoseReportsLaterRejectionOnPeer(t *testing.T) {
 	accepted := &logsearch.Match{Time: now.AddDate(0, 0, -7), Kind: maillog.Delivered}
 	service := newTestService(t, logsWith(accepted, nil))
 	service.Peers = fakePeers{
-		"mx2": `{"events": [{"source": "198.51.100.7", "time": "2026-12-22T08:00:00Z", "kind": "greylisted"}]}`,
+		"mx2": `{"events": [{"source": "198.51.100.7", "time": "2026-12-22T08:00:00Z", "kind": "greylisted"}],
+			"by_mailbox": true}`,
 	}
 
 	got := service.Diagnose(t.Context(), "joe@friend.example")
 
-	wantAnswer(t, "joe@friend.example", &got, control.ResultUnclear, "on mx2 deferred a message from this domain")
+	wantAnswer(t, "joe@friend.example", &got, control.ResultRefused, "on mx2 deferred its most recent message")
 }
 
 func TestRejectionOutsideSPFRecordMayBeForged(t *testing.T) {
@@ -198,12 +199,9 @@ func TestRejectionOutsideSPFRecordMayBeForged(t *testing.T) {
 	got = withPeer.Diagnose(t.Context(), "friend.example")
 	wantAnswer(t, "friend.example", &got, control.ResultRefused, "may be forged")
 
-	// A peer with another cluster key searches by domain, so its rejection may concern any other address.
+	// A peer with another cluster key searches by domain, so its rejection may concern any address.
 	service := serviceWithLog(t, "2026-12-22 10:10:00"+accepted)
 	service.Peers = withPeer.Peers
 	got = service.Diagnose(t.Context(), sender)
-	wantAnswer(t, sender, &got, control.ResultFree, "Your mail server on mx1 accepted")
-	if !strings.Contains(strings.Join(got.Notes, " "), "may be forged") {
-		t.Errorf("notes = %q, want the peer's rejection", got.Notes)
-	}
+	wantAnswer(t, sender, &got, control.ResultUnclear, "The logs on mx2 were not searched")
 }

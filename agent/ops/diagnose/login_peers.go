@@ -85,11 +85,9 @@ func (s *Service) blockedAmong(sources []accounts.LoginSource) (blocked []netip.
 
 // A peerLogins is the response of one peer.
 type peerLogins struct {
-	node             string
-	blocked, failing []netip.Prefix
-	onlyFailing      []netip.Prefix
-	incidents        []incident
-	err              error
+	loginResponse
+	node string
+	err  error
 }
 
 // askPeersAboutLogin asks all peers at once for the blocked addresses and the incidents of an account. keys are the
@@ -110,14 +108,7 @@ func (s *Service) askPeersAboutLogin(ctx context.Context, keys []string) []peerL
 
 	return task.Map(s.Peers.PeerNames(), func(name string) peerLogins {
 		resp, err := s.queryLogins(ctx, name, request)
-		return peerLogins{
-			node:        name,
-			blocked:     resp.Blocked,
-			failing:     resp.Failing,
-			onlyFailing: resp.OnlyFailing,
-			incidents:   resp.Incidents,
-			err:         err,
-		}
+		return peerLogins{resp, name, err}
 	})
 }
 

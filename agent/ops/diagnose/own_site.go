@@ -56,31 +56,25 @@ func (inq *inquiry) isOwnHost(host pasted.Host) bool {
 // reserveOwnershipLookup reports whether the limit allows another lookup. If not, name is recorded as unresolved.
 func (inq *inquiry) reserveOwnershipLookup(name string) bool {
 	if inq.ownershipLookupCount >= maxOwnershipLookups {
-		inq.markUnresolved(name)
+		inq.unresolved[name] = true
 		return false
 	}
 	inq.ownershipLookupCount++
 	return true
 }
 
-// markUnresolved records that it is unknown whether name belongs to this site.
-func (inq *inquiry) markUnresolved(name string) {
-	inq.unresolvedNames = append(inq.unresolvedNames, name)
-}
-
-func (inq *inquiry) isUnresolved(name string) bool { return slices.Contains(inq.unresolvedNames, name) }
+func (inq *inquiry) isUnresolved(name string) bool { return inq.unresolved[name] }
 
 // lookupAddrs returns the IP addresses of a host, which it looks up only once. If a lookup fails, it records name as
-// unresolved and adds a note.
+// unresolved.
 func (inq *inquiry) lookupAddrs(name string) []netip.Addr {
 	addrs, isKnown := inq.hostAddrs[name]
 	if isKnown || !strings.Contains(name, ".") || !inq.reserveOwnershipLookup(name) {
 		return addrs
 	}
 
-	addrs = dnsallow.LookupAddresses(inq.ownershipLookupCtx, inq.Resolver, name, func(error) {
-		inq.markUnresolved(name)
-		inq.addNote("DNS lookup failed for the IP addresses of %s.", name)
+	addrs = dnsallow.LookupAddresses(inq.ownershipCtx, inq.Resolver, name, func(error) {
+		inq.unresolved[name] = true
 	})
 	inq.hostAddrs[name] = addrs
 	return addrs
@@ -103,9 +97,9 @@ func (inq *inquiry) hasOwnMX(domain string) bool {
 		return false
 	}
 
-	hosts, _, err := LookupMX(inq.ownershipLookupCtx, inq.Resolver, domain)
+	hosts, _, err := LookupMX(inq.ownershipCtx, inq.Resolver, domain)
 	if err != nil {
-		inq.markUnresolved(domain)
+		inq.unresolved[domain] = true
 		return false
 	}
 
@@ -115,7 +109,7 @@ func (inq *inquiry) hasOwnMX(domain string) bool {
 		}
 	}
 	if slices.ContainsFunc(hosts, inq.isUnresolved) { // isOwnHost has marked those whose lookup failed
-		inq.markUnresolved(domain)
+		inq.unresolved[domain] = true
 	}
 	return false
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 	"sync"
 
 	"github.com/miekg/dns"
@@ -33,18 +32,42 @@ const maxMXHosts = 10 // maximum number of MX records used
 // Sender is an IP address or network that sends mail for a domain.
 type Sender struct {
 	Prefix  netip.Prefix
-	Name    string   // host name, if found in the DNS
-	FoundBy []string // where it was found, such as ByMX and BySPF
+	Name    string // host name, if found in the DNS
+	FoundBy string // where it was found, such as ByMX
 }
 
 // Senders is the result of looking up the senders of a domain.
 type Senders struct {
-	All          []Sender // all senders found, sorted by prefix
+	All          []Sender // sorted by prefix; a host has an entry for each record that names it
 	StrictSPF    bool     // the SPF record was fully resolved and forbids all other hosts
 	Incomplete   bool     // there may be more senders, for example because of SPF macros or a DNS timeout
 	NXDomain     bool     // the name does not exist in the DNS
 	LookupErrors []string // the failed lookups, each with its error
 }
+
+// isListed reports whether the DNS names a host as a sender.
+func (found *Senders) isListed(a netip.Addr) bool {
+	return slices.ContainsFunc(found.All, func(s Sender) bool { return s.Prefix.Contains(a) })
+}
+
+// isInPool reports whether the DNS names a host, but only in networks as wide as those of a provider: wider than a
+// /24, or a /56 for IPv6.
+func (found *Senders) isInPool(a netip.Addr) bool {
+	minBits := 24
+	if a.Is6() {
+		minBits = 56
+	}
+	isNarrow := func(s Sender) bool { return s.Prefix.Contains(a) && s.Prefix.Bits() >= minBits }
+	return found.isListed(a) && !slices.ContainsFunc(found.All, isNarrow)
+}
+
+// hasRecord reports whether a sender was found in the given type of record.
+func (found *Senders) hasRecord(foundBy string) bool {
+	return slices.ContainsFunc(found.All, func(s Sender) bool { return s.FoundBy == foundBy })
+}
+
+// hasSPF reports whether all hosts that the SPF record authorizes are known.
+func (found *Senders) hasSPF() bool { return found.hasRecord(BySPF) && !found.Incomplete }
 
 // FindSenders looks up the hosts that send mail for name. If ctx ends first, it returns the partial result.
 func FindSenders(ctx context.Context, r dnsallow.Resolver, name string) Senders {
@@ -55,7 +78,9 @@ func FindSenders(ctx context.Context, r dnsallow.Resolver, name string) Senders 
 	lookups.Go(func() { f.lookupSPF(name) })
 	lookups.Wait()
 
-	slices.SortFunc(f.result.All, func(a, b Sender) int { return a.Prefix.Compare(b.Prefix) })
+	slices.SortFunc(f.result.All, func(a, b Sender) int {
+		return cmp.Or(a.Prefix.Compare(b.Prefix), cmp.Compare(a.FoundBy, b.FoundBy), cmp.Compare(a.Name, b.Name))
+	})
 	slices.Sort(f.result.LookupErrors)
 	f.result.Incomplete = f.result.Incomplete || len(f.result.LookupErrors) > 0
 	return f.result
@@ -77,22 +102,10 @@ func (f *senderFinder) recordError(format string, args ...any) {
 	f.result.LookupErrors = append(f.result.LookupErrors, fmt.Sprintf(format, args...))
 }
 
-// addSender adds a sender to the result, or merges name and foundBy into its existing entry.
-func (f *senderFinder) addSender(p netip.Prefix, name, foundBy string) {
+func (f *senderFinder) add(s Sender) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-
-	for i := range f.result.All {
-		if s := &f.result.All[i]; s.Prefix == p {
-			s.Name = cmp.Or(s.Name, name)
-			if !slices.Contains(s.FoundBy, foundBy) {
-				s.FoundBy = append(s.FoundBy, foundBy)
-				slices.Sort(s.FoundBy)
-			}
-			return
-		}
-	}
-	f.result.All = append(f.result.All, Sender{Prefix: p, Name: name, FoundBy: []string{foundBy}})
+	f.result.All = append(f.result.All, s)
 }
 
 // lookupHost adds the addresses of a host as senders.
@@ -101,7 +114,7 @@ func (f *senderFinder) lookupHost(name, foundBy string) {
 		f.recordError("the IP addresses of %s: %s", name, describeDNSError(err))
 	})
 	for _, a := range addrs {
-		f.addSender(pasted.HostPrefix(a), name, foundBy)
+		f.add(Sender{pasted.HostPrefix(a), name, foundBy})
 	}
 }
 
@@ -150,49 +163,12 @@ func (f *senderFinder) lookupSPF(name string) {
 		f.recordError("part of the SPF record of %s: %s", name, m)
 	}
 	for _, p := range spf.Ranges {
-		f.addSender(p, "", BySPF)
+		f.add(Sender{Prefix: p, FoundBy: BySPF})
 	}
 
 	f.result.Incomplete = spf.Incomplete || len(spf.Missing) > 0
-	f.result.StrictSPF = !f.result.Incomplete && f.isSPFStrict(name)
+	f.result.StrictSPF = !f.result.Incomplete && spf.IsStrict
 }
-
-// isSPFStrict reports whether the SPF record of name ends with -all or ~all (RFC 7208, section 5.1), following
-// redirects. The resolver has the record in its cache from the earlier expansion.
-func (f *senderFinder) isSPFStrict(name string) bool {
-	for range maxRedirects {
-		ans, err := f.resolver.Lookup(f.ctx, dns.Fqdn(name), dns.TypeTXT)
-		if err != nil {
-			return false
-		}
-
-		redirect := ""
-		for _, text := range ans.Texts() {
-			record := strings.ToLower(text)
-			if !strings.HasPrefix(record, "v=spf1") {
-				continue
-			}
-
-			for term := range strings.FieldsSeq(record) {
-				if strings.TrimLeft(term, "+-~?") == "all" {
-					return term[0] == '-' || term[0] == '~'
-				}
-				if target, ok := strings.CutPrefix(term, "redirect="); ok {
-					redirect = target
-				}
-			}
-		}
-
-		if redirect == "" {
-			return false
-		}
-		name = redirect
-	}
-	return false
-}
-
-// maxRedirects ends a loop of SPF records that redirect to each other.
-const maxRedirects = 10
 
 // describeDNSError returns the cause of a failed lookup without the name, which the caller's message has already.
 func describeDNSError(err error) string {

@@ -4,91 +4,122 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/logs/logsearch"
 	"github.com/mxshield/mxshield/agent/ops/diagnose/pasted"
 )
 
-// This file selects the subject of the answer to a pasted text, which is the identity that the summary describes and
-// for which the logs are searched. A blocked identity comes first. Otherwise the subject is the best clue to the
-// sender.
+// This file selects the subject of the answer to a pasted text. A blocked identity comes first. Otherwise the subject
+// is the best clue to the sender.
 
-// checkSubject adds the subject and its servers to the answer, and reports whether the text has one. client is the
-// host that has connected to this site, if the text shows it.
-func (inq *inquiry) checkSubject(q *pasted.Question, client pasted.Host) bool {
-	if b := inq.text.certainBlock(); b != nil {
-		inq.checkBlockedSubject(b)
-		return true
+// planAnySubject is like planSender. If the text has no sender, the subject is what it names of this site.
+func (l *lookup) planAnySubject(q *pasted.Question, client pasted.Host) {
+	if l.planSender(q, client) {
+		return
 	}
 
-	addresses := inq.senderAddresses()
-	if i := slices.IndexFunc(addresses, inq.needsExplanation); i >= 0 {
-		inq.checkPrefix(addresses[i].Prefix)
-		return true
-	}
-
-	switch subject := inq.likelySender(q, client); {
-	case subject == nil && len(addresses) > 0:
-		inq.checkSenders(addresses, nil)
-	case subject == nil:
-		return false
-	case subject.Name == "":
-		inq.checkPrefix(subject.Prefix)
+	own := l.firstOwnName(q)
+	ownAddr := slices.IndexFunc(q.Addrs, l.Site.hasAddr)
+	user := slices.IndexFunc(l.text.mailboxes, l.isUser)
+	switch {
+	case own != "" && ownAddr < 0 && l.report.NoResponse:
+		l.topic = aboutTimeout
+		l.name = own
+	case user >= 0 && l.Logins != nil:
+		id := l.text.mailboxes[user]
+		l.isOwn = true
+		l.planName(id.Name, id.Mailbox, FindSenders(l.dnsCtx, l.Resolver, id.Name))
+	case ownAddr >= 0:
+		l.planPrefix(pasted.HostPrefix(q.Addrs[ownAddr]), ByName)
+	case own != "":
+		l.topic = aboutOwnName
+		l.About = own
 	default:
-		inq.checkName(subject)
-		inq.checkSenders(inq.sendingHosts(q, client), nil)
+		l.topic = aboutNobody
+	}
+}
+
+// firstOwnName returns the first email address or name in the text that belongs to this site, or "".
+func (inq *inquiry) firstOwnName(q *pasted.Question) string {
+	for _, word := range slices.Concat(q.From, q.Unclassified, q.To, q.Names) {
+		if name, _ := pasted.DomainOf(word); inq.text.ownNames[name] {
+			return word
+		}
+	}
+	return ""
+}
+
+// isUser reports whether an identity is an email address of this site.
+func (inq *inquiry) isUser(id pasted.Identity) bool { return inq.text.ownNames[id.Name] }
+
+// planSender makes a sender the subject, and reports whether the text has one. client is the host that has connected to
+// this site, if the text shows it.
+func (l *lookup) planSender(q *pasted.Question, client pasted.Host) bool {
+	if b := l.text.certainBlock(); b != nil {
+		l.planBlockedSender(b)
+		return true
+	}
+
+	var addresses []Sender
+	for _, id := range l.text.identities {
+		if id.Name == "" && id.Role == pasted.RoleSender {
+			addresses = append(addresses, id.dns.All...)
+		}
+	}
+	if i := slices.IndexFunc(addresses, l.needsExplanation); i >= 0 {
+		l.planPrefix(addresses[i].Prefix, foundByText)
+		return true
+	}
+
+	sender := l.likelySender(q, client)
+	if sender == nil {
+		l.named = addresses
+		return len(addresses) > 0
+	}
+	l.planIdentity(sender.Identity)
+	if sender.Name != "" {
+		l.named = l.sendingHosts(q, client)
 	}
 	return true
 }
 
-// checkBlockedSubject makes a blocked identity the subject. A blocked address is attributed to an email address only
-// if the DNS or the logs link the two, because the author of a text need not be the sender.
-func (inq *inquiry) checkBlockedSubject(first *foundBlock) {
-	blocked := first.sender.Prefix
-	i := slices.IndexFunc(inq.text.blocks, func(b foundBlock) bool {
-		return b.isCertain && b.sender.Prefix == blocked && b.of.Mailbox != "" && !b.sender.Claimed()
+// planBlockedSender makes a blocked identity the subject. A blocked address is attributed to an email address only if
+// the DNS links the two, because the author of a text need not be the sender.
+func (l *lookup) planBlockedSender(first *foundBlock) {
+	subject := first.of
+	subject.Prefix = first.Prefix
+	i := slices.IndexFunc(l.text.blocks, func(b foundBlock) bool {
+		return b.isCertain && b.Prefix == first.Prefix && b.of.Mailbox != ""
 	})
-
-	switch {
-	case i >= 0:
-		inq.checkName(inq.text.blocks[i].of)
-	case first.of.Name != "":
-		inq.checkName(first.of)
-	case first.of.Prefix != blocked:
-		inq.checkPrefix(blocked)
-		inq.addNote("%s lies in a network or range that the text names.", inq.answer.About)
-	default:
-		inq.checkPrefix(blocked)
+	if i >= 0 {
+		subject = l.text.blocks[i].of
 	}
+	l.planIdentity(subject)
 
-	// The block may be known only from an earlier search of the logs.
-	if inq.senderIndex(blocked) < 0 || first.of.Prefix == blocked {
-		inq.checkSenders([]Sender{{Prefix: blocked, Name: first.sender.Name, FoundBy: first.sender.Known}}, nil)
+	if first.of.Prefix == first.Prefix {
+		l.named = []Sender{{Prefix: first.Prefix, FoundBy: foundByText}}
+	} else if l.name == "" {
+		l.addNote("%s lies in a network or range that the text names.", l.About)
 	}
 }
 
-// checkName makes a name the subject. It leaves out the servers whose block may be unrelated, because they would
-// decide the result.
-func (inq *inquiry) checkName(id *checkedIdentity) {
-	found := id.dns
-	found.All = slices.DeleteFunc(slices.Clone(found.All), func(s Sender) bool { return inq.hasDoubtfulBlock(id, s) })
+// planIdentity plans the lookup of an identity in the text. It leaves out the servers whose block may be unrelated,
+// because they would decide the result.
+func (l *lookup) planIdentity(id pasted.Identity) {
+	if id.Name == "" {
+		l.planPrefix(id.Prefix, foundByText)
+		return
+	}
 
-	inq.answer.About = id.String()
-	inq.checkSendersOf(id.Name, id.Mailbox, found)
-}
-
-// checkPrefix makes an address or a network the subject.
-func (inq *inquiry) checkPrefix(p netip.Prefix) {
-	inq.answer.About = control.ShortPrefix(p)
-	inq.searchLogs(logsearch.Query{Clients: []netip.Prefix{p}}, inq.Peers)
-	inq.checkSenders([]Sender{{Prefix: p, FoundBy: []string{foundByText}}}, nil)
+	found := l.identityNamed(id.Name).dns
+	found.All = slices.DeleteFunc(slices.Clone(found.All), func(s Sender) bool {
+		return l.hasDoubtfulBlock(id.Name, s.Prefix)
+	})
+	l.planName(id.Name, id.Mailbox, found)
 }
 
 // needsExplanation reports whether an address that is not blocked was recently unblocked, or is being delayed.
-func (inq *inquiry) needsExplanation(s Sender) bool {
-	decision := inq.Blocklist.Decide(s.Prefix)
-	isDelayed := inq.DelayReason != nil && s.Prefix.IsSingleIP() && inq.DelayReason(s.Prefix.Addr()) != ""
-	return isDelayed || !control.RecentUnblockTime(&decision, inq.now).IsZero()
+func (inq *inquiry) needsExplanation(address Sender) bool {
+	s := inq.newServer(address)
+	return s.delay != "" || !s.unblockTime(inq.now).IsZero()
 }
 
 // likelySender returns the best clue to the sender, or nil if the text has none or only several addresses.
@@ -125,21 +156,12 @@ func (inq *inquiry) likelySender(q *pasted.Question, client pasted.Host) *checke
 	return candidates[0]
 }
 
-// hasDoubtfulBlock reports whether a server of an identity is blocked, but may not send its mail.
-func (inq *inquiry) hasDoubtfulBlock(id *checkedIdentity, server Sender) bool {
+// hasDoubtfulBlock reports whether a server of a name is blocked, but may not send its mail. The name is empty for an
+// address in the text.
+func (inq *inquiry) hasDoubtfulBlock(name string, p netip.Prefix) bool {
 	return slices.ContainsFunc(inq.text.blocks, func(b foundBlock) bool {
-		return b.of == id && b.sender.Prefix == server.Prefix && !b.isCertain
+		return b.of.Name == name && b.Prefix == p && !b.isCertain
 	})
-}
-
-// senderAddresses returns the addresses and networks that the text presents as senders.
-func (inq *inquiry) senderAddresses() (list []Sender) {
-	for _, id := range inq.text.identities {
-		if id.Name == "" && id.Role == pasted.RoleSender {
-			list = append(list, id.servers...)
-		}
-	}
-	return list
 }
 
 // sendingHosts returns the hosts that have tried to deliver a rejected message: the client and the reporting MTA.
@@ -154,9 +176,9 @@ func (inq *inquiry) sendingHosts(q *pasted.Question, client pasted.Host) (list [
 		if id.Role != pasted.RoleSender || !isClient && !isReporter {
 			continue
 		}
-		for _, s := range id.servers {
-			if isClient || slices.Contains(s.FoundBy, ByName) && !inq.hasDoubtfulBlock(id, s) {
-				list = append(list, Sender{Prefix: s.Prefix, Name: s.Name, FoundBy: []string{foundByText}})
+		for _, s := range id.dns.All {
+			if isClient || s.FoundBy == ByName && !inq.hasDoubtfulBlock(id.Name, s.Prefix) {
+				list = append(list, Sender{Prefix: s.Prefix, Name: s.Name, FoundBy: foundByText})
 			}
 		}
 	}

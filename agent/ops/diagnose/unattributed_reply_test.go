@@ -1,7 +1,6 @@
 package diagnose
 
 import (
-	"context"
 	"os"
 	"path/filepath"
 	"strings"
@@ -9,8 +8,6 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/logs/logsearch"
-	"github.com/mxshield/mxshield/agent/logs/stream"
-	"github.com/mxshield/mxshield/agent/logs/tail"
 )
 
 // serviceWithLog returns a Service that searches a log file with the given lines.
@@ -25,9 +22,7 @@ func serviceWithLog(t *testing.T, lines ...string) *Service {
 	}
 
 	service := newTestService(t, logsearch.Result{})
-	service.SearchLogs = func(ctx context.Context, q logsearch.Query) logsearch.Result {
-		return logsearch.Search(ctx, []stream.Input{tail.NewFile(path, tail.FileOptions{})}, q)
-	}
+	service.SearchLogs = searchFile(path)
 	return service
 }
 

@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 
+	"go4.org/netipx"
+
 	"github.com/mxshield/mxshield/agent/lib/netkey"
 	"github.com/mxshield/mxshield/agent/lib/received"
 )
@@ -249,34 +251,11 @@ func withLastOctet(addr netip.Addr, number string) (netip.Addr, bool) {
 
 // coverRange returns the networks that hold exactly the addresses from first to last. It returns nil if the two are
 // in the wrong order or too far apart to be the ends of a sender's range.
-func coverRange(first, last netip.Addr) (networks []netip.Prefix) {
+func coverRange(first, last netip.Addr) []netip.Prefix {
 	const maxHostBits = 16
 	enclosing := netip.PrefixFrom(first, first.BitLen()-maxHostBits).Masked()
 	if !enclosing.Contains(last) {
 		return nil
 	}
-
-	for first.IsValid() && first.Compare(last) <= 0 {
-		network := HostPrefix(first)
-		for {
-			wider := netip.PrefixFrom(first, network.Bits()-1)
-			if wider.Masked() != wider || last.Less(lastAddr(wider)) {
-				break
-			}
-			network = wider
-		}
-		networks = append(networks, network)
-		first = lastAddr(network).Next()
-	}
-	return networks
-}
-
-// lastAddr returns the highest address in a network.
-func lastAddr(network netip.Prefix) netip.Addr {
-	octets := network.Addr().AsSlice()
-	for bit := network.Bits(); bit < network.Addr().BitLen(); bit++ {
-		octets[bit/8] |= 0x80 >> (bit % 8)
-	}
-	addr, _ := netip.AddrFromSlice(octets)
-	return addr
+	return netipx.IPRangeFrom(first, last).Prefixes()
 }

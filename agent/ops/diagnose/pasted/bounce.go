@@ -42,11 +42,7 @@ func parseText(text string) (q Question, returned string) {
 		q.Unclassified = appendUnique(q.Unclassified, forwarded.Unclassified)
 		q.Names = appendUnique(q.Names, forwarded.Names)
 		q.To = appendUnique(q.To, forwarded.To)
-		for _, a := range forwarded.Addrs {
-			if !slices.Contains(q.Addrs, a) && len(q.Addrs) < maxMatches {
-				q.Addrs = append(q.Addrs, a)
-			}
-		}
+		q.Addrs = append(q.Addrs, forwarded.Addrs...)
 		message = innerMessage
 	}
 	return q, ""

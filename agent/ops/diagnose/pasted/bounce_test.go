@@ -45,7 +45,8 @@ func TestFrenchBounceInLatin1IsParsedLikeUTF8(t *testing.T) {
 
 	want := Parse(bounce)
 	got := Parse(control.AskText(latin1))
-	if diff := cmp.Diff(want, got, cmpopts.EquateComparable(netip.Addr{}, netip.Prefix{})); diff != "" {
+	rawText := cmpopts.IgnoreFields(Question{}, "Report", "Returned")
+	if diff := cmp.Diff(want, got, rawText, cmpopts.EquateComparable(netip.Addr{}, netip.Prefix{})); diff != "" {
 		t.Errorf("question mismatch (-want +got):\n%s", diff)
 	}
 	if _, message := splitBounce(control.AskText(latin1)); message == "" {

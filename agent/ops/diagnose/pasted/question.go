@@ -37,7 +37,7 @@ type Question struct {
 	Name    string       // host name or domain in lower-case ASCII; set if Kind is Name or Mailbox
 	Mailbox string       // the email address as it was written
 
-	// The remaining fields are set if Kind is Text. Each list has at most maxMatches elements.
+	// The remaining fields are set if Kind is Text. The length of each list is limited; see maxMatches.
 	Rejections   []Rejection
 	AcceptedBy   Host         // the host that accepted the message, if the text is a delivery log line
 	ReportingMTA string       // the host that generated the bounce
@@ -84,7 +84,7 @@ type Rejection struct {
 type Hop struct{ From, By Host }
 
 const (
-	maxMatches       = 20  // elements in each list of a Question
+	maxMatches       = 20  // elements that one delivery report adds to a list of a Question
 	maxMailboxLength = 320 // 64 bytes before the "@" and 255 after it (RFC 5321, section 4.5.3.1)
 )
 
