@@ -196,6 +196,17 @@ func (c *Cluster) passingPeers() (names []string) {
 	return names
 }
 
+// PeersThatMayDrop returns those of PeerNames that are not known to be in a dry run or off. Unlike EnforcingPeers, it
+// includes the peers about which nothing is known, such as a configured peer that was never reached.
+func (c *Cluster) PeersThatMayDrop() []string {
+	if c.replica == nil {
+		return nil
+	}
+
+	passing := c.passingPeers()
+	return slices.DeleteFunc(c.PeerNames(), func(name string) bool { return slices.Contains(passing, name) })
+}
+
 // PeerNames returns the names of all peers, alive or not. A node that uses the name of a member is listed by its
 // address. While this node is not connected, PeerNames returns the configured peers.
 func (c *Cluster) PeerNames() (names []string) {
