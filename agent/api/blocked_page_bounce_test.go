@@ -2,6 +2,7 @@ package api_test
 
 import (
 	"net/netip"
+	"net/url"
 	"os"
 	"path"
 	"path/filepath"
@@ -173,4 +174,36 @@ func TestReadMessageIgnoresLinkOfAnotherSite(t *testing.T) {
 	if got := readMessage(t, ours, link); got.Verdict == control.VerdictLink {
 		t.Errorf("ReadMessage of a link from another site = %+v, want another verdict", got)
 	}
+}
+
+func TestSendersInFindsEveryIntactLink(t *testing.T) {
+	t.Parallel()
+	page := newPageAgent(t).BlockedSenderPage
+	const v4, v6 = "198.18.0.1", "2001:db8:1:2::25"
+	link := page.Link(netip.MustParseAddr(v4), time.Now().Add(time.Hour))
+	expired := page.Link(netip.MustParseAddr(v6), time.Now().AddDate(0, -1, 0))
+	scanned := "https://scanner.example/?url=" + url.QueryEscape(link) + "&id=1"
+	foreign := newPageAgent(t).BlockedSenderPage.Link(netip.MustParseAddr(v4), time.Time{})
+
+	for name, tt := range map[string]struct {
+		text string
+		want []string
+	}{
+		"two senders":        {link + " and " + expired + ", again " + link, []string{v4, v6}},
+		"long thread":        {strings.Repeat("> Run curl "+pageURL+"\n", 20) + link, []string{v4}},
+		"link scanner":       {scanned, []string{v4}},
+		"lower-case escapes": {strings.NewReplacer("%3A", "%3a", "%2F", "%2f").Replace(scanned), []string{v4}},
+		"wrapped in escape":  {strings.Replace(scanned, "%2F", "%=\n2F", 1), []string{v4}},
+		"truncated":          {link[:len(link)-1], nil},
+		"another key":        {foreign, nil},
+		"no link":            {pageURL, nil},
+	} {
+		var got []string
+		for _, sender := range page.SendersIn(tt.text) {
+			got = append(got, sender.Addr().String())
+		}
+		wantEqual(t, name, got, tt.want)
+	}
+
+	wantEqual(t, "senders without a page", len(agenttest.New(t).BlockedSenderPage.SendersIn(link)), 0)
 }
