@@ -1,6 +1,7 @@
 package cluster_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -90,6 +91,21 @@ func TestErasureCoversReasonsAndAuthorsOnAllNodes(t *testing.T) {
 		wantContains(t, "reason of the ban", awaitEntry(n, "198.18.1.2", block.Block).Reason, "fail2ban dovecot")
 		if author := awaitEntry(n, "198.18.1.3", block.Clear).By; strings.Contains(author, "dovecot") {
 			t.Errorf("%s: the author is %q, want the login erased", n.Name, author)
+		}
+	}
+}
+
+func TestChangeRecordsStaffMember(t *testing.T) {
+	t.Parallel()
+	const client = "198.18.0.1"
+	node := agenttest.Standalone(t, daemon.Serve, "")
+
+	for i, route := range []string{"/v1/block", "/v1/allow", "/v1/disallow"} {
+		person := fmt.Sprint("staff", i)
+		node.Post(route, control.BlockRequest{Prefix: client, Person: person}, new(control.Done))
+
+		if got := node.Why(client).History[0].Who; !strings.HasSuffix(got, ` for "`+person+`"`) {
+			t.Errorf("%s was recorded for %q, want it to name %s", route, got, person)
 		}
 	}
 }
