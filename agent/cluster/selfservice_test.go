@@ -198,3 +198,30 @@ func TestProbationDoesNotUseUpSelfServiceDelisting(t *testing.T) {
 		}
 	}
 }
+
+// The page must not blame a sender for the block of its network on a peer.
+func TestPeerReportsNetworkOfItsBlock(t *testing.T) {
+	t.Parallel()
+	c := agenttest.NewCluster(t, daemon.Serve)
+	mx1, mx2 := c.Add(pageConfig), c.Add(pageConfig)
+	c.AwaitMembers()
+
+	for _, tt := range []struct {
+		blocked, client string
+		want            netip.Prefix
+	}{
+		{"198.18.0.1", "198.18.0.1", netip.Prefix{}},
+		{"198.18.1.0/24", "198.18.1.1", netip.MustParsePrefix("198.18.1.0/24")},
+		{"2001:db8:1:2::/64", "2001:db8:1:2::25", netip.MustParsePrefix("2001:db8:1:2::/64")},
+	} {
+		mx2.Block(tt.blocked)
+		var blocks []control.NodeBlock
+		mx1.Await("the peer answers", func() bool {
+			blocks = mx1.Why(tt.client).Nodes[0].Blocks
+			return len(blocks) > 0
+		})
+		if got := blocks[0].Network; got != tt.want {
+			t.Errorf("the block of %s has the network %v, want %v", tt.client, got, tt.want)
+		}
+	}
+}

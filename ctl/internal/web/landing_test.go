@@ -36,6 +36,8 @@ type landingAgent struct {
 	visitors []netip.Addr // visitor addresses passed to AboutVisitor
 	check    control.SenderCheck
 	domain   string
+
+	afterLift control.OwnBlock // replaces the case "stranger" if the check ends its block
 }
 
 var publicDNSBLs = []control.PublicList{
@@ -113,6 +115,9 @@ func (a *landingAgent) CheckSender(_ context.Context, _, domain string) (control
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.domain = domain
+	if a.check.Ended {
+		a.cases["stranger"] = a.afterLift
+	}
 	return a.check, nil
 }
 
@@ -377,17 +382,57 @@ func TestBounceBannerExplainsDNSBLRejection(t *testing.T) {
 	}
 }
 
-func TestCurlReportOmitsLiftedBlock(t *testing.T) {
-	agent := newLandingAgent()
-	agent.check.Ended = true
+// A check that lifts the block on this node says nothing about the peers.
+func TestPageAfterLiftShowsStateOfAllNodes(t *testing.T) {
+	const lifted = "we have lifted the block"
+	source := netip.MustParsePrefix("198.51.100.7/32")
 
-	text := serveLandingSite(t, agent).forwardedFor("198.51.100.7").get("/blocked/").text
+	for name, tt := range map[string]struct {
+		afterLift   control.OwnBlock
+		want, lacks []string
+	}{
+		"all nodes": {
+			control.OwnBlock{Source: source},
+			[]string{"We are not blocking 198.51.100.7", lifted},
+			[]string{"We are blocking"},
+		},
+		"silent peer": {
+			control.OwnBlock{Source: source, Unconfirmed: true},
+			[]string{english.unconfirmed.text, lifted},
+			[]string{"We are blocking", "We are not blocking"},
+		},
+		"another block": {
+			control.OwnBlock{Source: source, Blocked: true, Cause: block.Feed, Stays: control.StaysByHand},
+			[]string{"We are blocking mail from 198.51.100.7", "known attackers"},
+			[]string{"We are not blocking", lifted},
+		},
+	} {
+		for _, path := range []string{"/blocked/", "/blocked/stranger"} {
+			agent := newLandingAgent()
+			agent.check.Ended = true
+			agent.afterLift = tt.afterLift
 
-	if want := "We are not blocking 198.51.100.7\n"; !strings.HasPrefix(text, want) {
-		t.Errorf("report = %q, want the prefix %q", text, want)
+			text := serveLandingSite(t, agent).forwardedFor("198.51.100.7").get(path).text
+
+			wantContains(t, name+", "+path, text, tt.want...)
+			wantLacks(t, name+", "+path, text, tt.lacks...)
+		}
 	}
-	wantContains(t, "report", text, "we have lifted the block")
-	wantLacks(t, "report", text, "We are blocking")
+}
+
+// A peer may reject the sender because of a DNSBL that this node does not query.
+func TestRejectedSenderIsUnlistedOnlyIfItsListWasQueried(t *testing.T) {
+	for list, want := range map[control.PublicList]bool{publicDNSBLs[0]: true, {Name: "Other"}: false, {}: false} {
+		agent := newLandingAgent()
+		agent.check = control.SenderCheck{Asked: true}
+		agent.cases["rejected"] = control.OwnBlock{Source: attackerPrefix, Rejected: true, RejectedBy: list}
+
+		text := serveLandingSite(t, agent).get("/blocked/rejected").text
+
+		if got := strings.Contains(text, landingEnglish.notListed); got != want {
+			t.Errorf("after a rejection by %q, the page says that it is not listed: %t, want %t", list.Name, got, want)
+		}
+	}
 }
 
 // TestLandingPageRateLimitsPerVisitor checks that one visitor cannot overload the agent or lock out others.

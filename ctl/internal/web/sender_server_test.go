@@ -405,3 +405,37 @@ func TestLinkToSenderPageIsNamedAfterItsHeading(t *testing.T) {
 		}
 	}
 }
+
+func TestSenderPageDeniesNoBlockWhilePeerIsUnchecked(t *testing.T) {
+	for _, l := range languages {
+		for _, isRejected := range []bool{false, true} {
+			own := control.OwnBlock{Source: attackerPrefix, Unconfirmed: true, Rejected: isRejected}
+			what := fmt.Sprintf("%s page for %+v", l.code, own)
+
+			page := l.newBlockPage(&own)
+			if page.bannerStyle != styleWarning || l.unconfirmed.text == "" {
+				t.Errorf("%s has the style %v and the text %q, want a warning", what, page.bannerStyle, page.Text)
+			}
+			wantContains(t, what, page.Text, l.unconfirmed.text)
+			wantContains(t, what, page.Headline, fmt.Sprintf(l.unconfirmed.headline, "198.18.0.1"), "198.18.0.1")
+
+			var landing landingPage
+			l.setVisitorStatus(&landing, &control.VisitorAnswer{OwnBlock: own})
+			wantContains(t, "landing "+what, fmt.Sprint(landing.VisitorStatus, landing.Banner), l.unconfirmed.text)
+		}
+	}
+}
+
+func TestNoticeIsHTMLOnlyForBrowsers(t *testing.T) {
+	at, _ := serveSender(t, newSenderAgent())
+
+	inBrowser := &testClient{t, at, http.Header{"Accept": {"text/html,*/*;q=0.8"}}}
+	inBrowser.get("/blocked/unknown").want(http.StatusNotFound, english.invalidLink.headline, `<a href="./">`)
+
+	for _, accept := range []string{"*/*", "text/plain", ""} {
+		got := inBrowser.withHeader(http.Header{"Accept": {accept}}).get("/blocked/unknown").text
+		if want := english.invalidLink.headline + "\n" + english.invalidLink.text + "\n"; got != want {
+			t.Errorf("notice for the Accept header %q = %q, want %q", accept, got, want)
+		}
+	}
+}
