@@ -84,7 +84,7 @@ func TestStaffAllowlistAndBlockInBrowser(t *testing.T) {
 
 	b.Fill("[open] [name=note]", "spam")
 	b.PressEnter()
-	b.WantText("Yes, we are blocking this sender", "spam (by bob)")
+	b.WantText("Yes, we are blocking this sender", "spam", `for "bob"`)
 	b.Screenshot("blocked-manually")
 
 	// The admin blocks a network that already contains a block.

@@ -114,3 +114,27 @@ func TestHeadlineSaysWhatIsBlocked(t *testing.T) {
 		}
 	}
 }
+
+func TestPartlyDeliveredMessageHasItsOwnBanner(t *testing.T) {
+	message := control.LogMatch{Time: time.Now(), Source: attackerPrefix.Addr()}
+	earlier, ofOtherHost, onPeer := message, message, message
+	earlier.Time = message.Time.Add(-time.Second)
+	ofOtherHost.Source = message.Source.Next()
+	onPeer.Node = "mx2"
+
+	for name, tt := range map[string]struct {
+		accepted *control.LogMatch
+		want     banner
+	}{
+		"same message":    {&message, partlyDeliveredBanner},
+		"earlier message": {&earlier, unclearBanner},
+		"another host":    {&ofOtherHost, unclearBanner},
+		"another node":    {&onPeer, unclearBanner},
+		"none":            {nil, unclearBanner},
+	} {
+		answer := control.Answer{Result: control.ResultUnclear, Passed: tt.accepted, Refused: &message}
+		if got := newAnswerView(&answer, visitor{}).Headline; got != tt.want.Headline {
+			t.Errorf("%s: headline = %q, want %q", name, got, tt.want.Headline)
+		}
+	}
+}

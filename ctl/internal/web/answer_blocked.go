@@ -86,6 +86,9 @@ func newBlockedElsewhere(sender control.AskSender, nodes []control.NodeReport, v
 
 	asIfLocal := sender
 	asIfLocal.Why = &control.Why{Decision: block.Decision{Scope: onPeer.Scope, Until: onPeer.Until}}
+	if onPeer.Network.IsValid() {
+		asIfLocal.Why.Decision.By = &block.Entry{Prefix: onPeer.Network}
+	}
 	view := newBlockedSender(&asIfLocal, v)
 	view.AskSender = sender
 	view.Reason = toSentence(onPeer.Reason)

@@ -217,3 +217,14 @@ func TestBlankNameIsRejected(t *testing.T) {
 	form.Set("person", "alice")
 	page.post("/let-in", form).want(http.StatusSeeOther)
 }
+
+// IPv6 hosts change their addresses, so the unblock of one address would not last.
+func TestUnblockFormCoversIPv6ClientThatPeerBlocks(t *testing.T) {
+	sender := freeSender("2001:db8:1:2::77", "address")
+	sender.BlockedOn = []string{"mx2"}
+	answer := answerWith(control.ResultBlocked, "2001:db8:1:2::77", sender)
+	onPeer := control.NodeBlock{Prefix: sender.Prefix, Network: phonePrefix}
+	answer.Nodes = []control.NodeReport{{Node: "mx2", Blocks: []control.NodeBlock{onPeer}}}
+
+	wantContains(t, "page", renderAnswer(t, answer, roleHelpdesk), "<button>Unblock 2001:db8:1:2::/64<")
+}
