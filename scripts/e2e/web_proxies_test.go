@@ -135,7 +135,13 @@ func newWebRig(t *testing.T) *webRig {
 	t.Helper()
 	r := newRigWithoutMTA(t, noLogConfig+"contact: postmaster@example.org\n"+manualExample(t, "web", "blocked_page:"))
 	r.start()
+	return startWebPages(r)
+}
 
+// startWebPages starts both pages and the other application beside a running agent.
+func startWebPages(r *rig) *webRig {
+	t := r.t
+	t.Helper()
 	socketIn := func(name string) string {
 		dir := filepath.Join(r.dir, name)
 		mustSucceed(t, os.Mkdir(dir, 0o755))
