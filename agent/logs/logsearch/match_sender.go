@@ -15,28 +15,31 @@ import (
 
 // searchWords holds the words of which a line about the queried mail has one.
 type searchWords struct {
-	domain    *wordscan.Set // in the sender of every message of Query.Domain
-	mailbox   *wordscan.Set // in the sender of every message of Query.Mailbox
-	addresses *wordscan.Set // of Query.Clients and Query.Recipient
+	domain    []string // in the sender of every message of Query.Domain
+	mailbox   []string // in the sender of every message of Query.Mailbox
+	addresses []string // of Query.Clients and Query.Recipient
+
+	relevant *wordscan.Set // domain and addresses
 }
 
-func newSearchWords(q *Query) searchWords {
-	var domain, addresses []string
+func newSearchWords(q *Query) (words searchWords) {
 	if q.Domain != "" {
-		domain = append(domain, q.Domain)
+		words.domain = []string{q.Domain}
 	}
-	if q.Recipient != "" {
-		addresses = append(addresses, q.Recipient)
-	}
-	for _, p := range q.Clients {
-		addresses = append(addresses, addressWords(p)...)
+	words.mailbox = words.domain
+	if q.Mailbox != "" && !q.isHashed {
+		words.mailbox = maillog.SenderForms(q.Mailbox)
 	}
 
-	mailbox := domain
-	if q.Mailbox != "" && !q.isHashed {
-		mailbox = maillog.SenderForms(q.Mailbox)
+	if q.Recipient != "" {
+		words.addresses = []string{q.Recipient}
 	}
-	return searchWords{wordscan.New(domain...), wordscan.New(mailbox...), wordscan.New(addresses...)}
+	for _, p := range q.Clients {
+		words.addresses = append(words.addresses, addressWords(p)...)
+	}
+
+	words.relevant = wordscan.New(slices.Concat(words.domain, words.addresses)...)
+	return words
 }
 
 // addressWords returns the substrings to search logs for: the texts with which the addresses in p start. That is
@@ -74,6 +77,8 @@ func (s *search) toLower(text []byte) []byte {
 func isInNetworks(a netip.Addr, networks []netip.Prefix) bool {
 	return slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Contains(a) })
 }
+
+func (s *search) hasServers() bool { return len(s.query.Servers) > 0 }
 
 // isServer reports whether a client is one of Query.Servers.
 func (s *search) isServer(client netip.Addr) bool { return isInNetworks(client, s.query.Servers) }

@@ -12,7 +12,7 @@ func TestBlockIsParsedOnlyForRejectedConnectionOfServer(t *testing.T) {
 		accepted = "<= kim@other.example H=out.provider.example [198.18.70.1] P=esmtps S=900\n"
 		exim     = ` rejected connection in "connect" ACL` + "\n"
 	)
-	s := newSearch(Query{Servers: []netip.Prefix{
+	p := newPass(Query{Servers: []netip.Prefix{
 		netip.MustParsePrefix("198.18.0.0/15"), netip.MustParsePrefix("2001:db8:70::/48"),
 	}})
 
@@ -26,7 +26,7 @@ func TestBlockIsParsedOnlyForRejectedConnectionOfServer(t *testing.T) {
 		"postfix/smtpd[7]: NOQUEUE: reject: CONNECT from unknown[2001:db8:70::25]: 554\n": true,
 		"sm-mta[5]: ruleset=check_relay, relay=[IPv6:2001:db8:70:0:0:0:0:25], reject=550": true,
 	} {
-		if got := s.isRelevant([]byte(accepted + rejection + accepted)); got != want {
+		if got := p.isRelevant([]byte(accepted + rejection + accepted)); got != want {
 			t.Errorf("with %q, the block is parsed: %t, want %t", rejection, got, want)
 		}
 	}
@@ -44,7 +44,7 @@ func TestIPv6ClientIsFoundInEveryNotation(t *testing.T) {
 	} {
 		inputs := writeLogInput(t, stamp(log, 1))
 		for _, q := range []Query{byAddress, byHostName} {
-			if found := newUntimedSearch(q).run(t.Context(), inputs); found.Accepted == nil {
+			if found := newUntimedPass(q).run(t.Context(), inputs)[0]; found.Accepted == nil {
 				t.Errorf("domain %q: no accepted message in %q", q.Domain, log)
 			}
 		}

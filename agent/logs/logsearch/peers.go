@@ -15,26 +15,40 @@ import (
 	"github.com/mxshield/mxshield/agent/logs/stream"
 	"github.com/mxshield/mxshield/agent/parse/format"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
+	"github.com/mxshield/mxshield/gossip"
 )
 
 // This file extends the search for a sender to the other nodes of a cluster, because the sender's mail may have gone to
 // any of them. The requesting node calls SearchPeers. Each peer runs a Responder on its own logs, and responds
 // with the last acceptance and the last rejection of each client address that matches the query.
 
-// These timeouts apply to a log search across the cluster. A peer searches its logs for at most peerSearchTimeout, and
-// the requesting node waits for at most peerTimeout.
+// These timeouts apply to a log search across the cluster.
 const (
-	peerSearchTimeout = 4 * time.Second
-	peerTimeout       = 6 * time.Second
+	peerSearchTimeout   = 4 * time.Second  // for a peer's pass over its logs
+	peerResponseTimeout = 5 * time.Second  // for that pass and for following the open messages
+	peerRequestTimeout  = 6 * time.Second  // for the requesting node's wait for one response
+	peerTotalTimeout    = 10 * time.Second // for all of its requests to one peer
 )
 
-// peerRequest is the log search request that is sent to a peer. It carries no email address.
+// peerRequest is the log search request that is sent to a peer. The peer answers the first query, and as many of the
+// following ones as it can. The requesting node sends the rest in another request.
 type peerRequest struct {
+	peerQuery
+	More []peerQuery `json:"more_queries,omitempty"`
+}
+
+// maxPeerQueries limits the queries that a peer answers in one response.
+const maxPeerQueries = 10
+
+// peerQuery is a Query in a request to a peer. It carries no email address.
+type peerQuery struct {
 	Domain   string         `json:"domain"`
 	Clients  []netip.Prefix `json:"mail_of,omitempty"`
 	Servers  []netip.Prefix `json:"mail_servers,omitempty"`
 	Mailbox  string         `json:"mailbox_hash,omitempty"`
 	KeyCheck string         `json:"mailbox_key_check,omitempty"` // the hash of "", which shows whether the keys are equal
+
+	OmitsOthers bool `json:"omits_others,omitempty"`
 }
 
 // These constants limit Query.Clients and Query.Servers, because the search for each takes time.
@@ -43,9 +57,15 @@ const (
 	MaxServers = 256
 )
 
-// peerResponse is a peer's search result. It contains no log lines or email addresses. It lists the events of each
-// client address separately, because only the requesting node knows which addresses the domain's SPF record authorizes.
+// peerResponse has the answers to the leading queries of a peerRequest, in their order.
 type peerResponse struct {
+	peerAnswer
+	More []peerAnswer `json:"more_answers,omitempty"`
+}
+
+// peerAnswer is a peer's result for one query. It contains no log lines or email addresses. It lists the events of each
+// client address separately, because only the requesting node knows which addresses the domain's SPF record authorizes.
+type peerAnswer struct {
 	Error  string      `json:"error,omitempty"`
 	Events []peerEvent `json:"events,omitempty"`
 	Since  time.Time   `json:"since,omitzero"`
@@ -95,7 +115,7 @@ func (r *Result) recordPeerEvent(m Match) {
 	}
 }
 
-// maxPeerEvents limits the events in a response. A peer rejects one with more.
+// maxPeerEvents limits the events in an answer. The requesting node rejects one with more.
 const maxPeerEvents = 2 * maxSources
 
 // peerEvents returns the matches for the response to a peer. The sender's latest messages are always among them, even
@@ -123,53 +143,104 @@ type Responder struct {
 	Recognize func(*Match) (maillog.Kind, string)
 }
 
-// Respond runs the search in a peer's request and returns the encoded response, which can hold both events and an error.
-func (r *Responder) Respond(ctx context.Context, request []byte) []byte {
-	b, _ := json.Marshal(r.search(ctx, request)) // cannot fail: log timestamps are within the range of RFC 3339
-	return b
+// Respond runs the queries in a peer's request in one pass over the logs, and returns the encoded response. Each answer
+// in it can hold both events and an error.
+func (r *Responder) Respond(ctx context.Context, encoded []byte) []byte {
+	answers := []peerAnswer{invalidQueryAnswer}
+	var request peerRequest
+	if json.Unmarshal(encoded, &request) == nil {
+		queries := append([]peerQuery{request.peerQuery}, request.More...)
+		answers = r.search(ctx, queries[:min(len(queries), maxPeerQueries)])
+	}
+
+	return encodeLeading(len(answers), func(n int) any { return peerResponse{answers[0], answers[1:n]} })
 }
 
-func (r *Responder) search(ctx context.Context, request []byte) peerResponse {
-	var q peerRequest
-	err := json.Unmarshal(request, &q)
-	domain, hasDomain := resolve.NormalizeHostName(q.Domain)
-	isInvalid := func(p netip.Prefix) bool { return !p.IsValid() }
-	clients := slices.DeleteFunc(q.Clients, isInvalid)
-	servers := slices.DeleteFunc(q.Servers, isInvalid)
-	if err != nil || !hasDomain && len(clients) == 0 || len(clients) > MaxClients || len(servers) > MaxServers {
-		return peerResponse{Error: "peer cannot parse the request", ByClient: true}
+// encodeLeading returns the encoding of message(n) for the largest n from 1 to count that fits into gossip.MaxQuery.
+func encodeLeading(count int, message func(n int) any) []byte {
+	for n := count; ; n-- {
+		encoded, _ := json.Marshal(message(n)) // cannot fail: log timestamps are within the range of RFC 3339
+		if len(encoded) <= gossip.MaxQuery || n == 1 {
+			return encoded
+		}
+	}
+}
+
+var invalidQueryAnswer = peerAnswer{Error: "peer cannot parse the request", ByClient: true}
+
+// search returns one answer for each query.
+func (r *Responder) search(ctx context.Context, requested []peerQuery) []peerAnswer {
+	answers := make([]peerAnswer, len(requested))
+	var queries []Query
+	var indexes []int // of the queries in requested
+	for i := range requested {
+		if q, isValid := r.parseQuery(&requested[i]); isValid {
+			queries = append(queries, q)
+			indexes = append(indexes, i)
+		} else {
+			answers[i] = invalidQueryAnswer
+		}
 	}
 
-	query := Query{Clients: clients, Servers: servers, Hash: r.Hash, IsOwnDomain: r.IsOwnDomain, isFromPeer: true}
-	query.Formats = r.Formats
-	if hasDomain {
-		query.Domain = domain
-	}
-	if q.Mailbox != "" && r.Hash != nil && q.KeyCheck == r.Hash("") {
-		query.Mailbox = q.Mailbox
-		query.isHashed = true
-	}
-
-	ctx, cancel := context.WithTimeout(ctx, peerSearchTimeout)
+	// The pass has its own timeout, so that a query that finds nothing leaves time for the open messages of the others.
+	ctx, cancel := context.WithTimeout(ctx, peerResponseTimeout)
 	defer cancel()
-	found := Search(ctx, r.Inputs, query)
+	p := newPass(queries...)
+	p.timeout = peerSearchTimeout
 
-	response := peerResponse{
+	for i, found := range p.run(ctx, r.Inputs) {
+		answers[indexes[i]] = r.answer(&queries[i], &found)
+	}
+	return answers
+}
+
+// parseQuery converts a peer's query into one for the logs of this node.
+func (r *Responder) parseQuery(requested *peerQuery) (q Query, isValid bool) {
+	domain, hasDomain := resolve.NormalizeHostName(requested.Domain)
+	isInvalid := func(p netip.Prefix) bool { return !p.IsValid() }
+	clients := slices.DeleteFunc(requested.Clients, isInvalid)
+	servers := slices.DeleteFunc(requested.Servers, isInvalid)
+	if !hasDomain && len(clients) == 0 || len(clients) > MaxClients || len(servers) > MaxServers {
+		return q, false
+	}
+
+	q = Query{
+		Clients:     clients,
+		Servers:     servers,
+		OmitsOthers: requested.OmitsOthers,
+		IsOwnDomain: r.IsOwnDomain,
+		Hash:        r.Hash,
+		Formats:     r.Formats,
+		isFromPeer:  true,
+	}
+	if hasDomain {
+		q.Domain = domain
+	}
+	if requested.Mailbox != "" && r.Hash != nil && requested.KeyCheck == r.Hash("") {
+		q.Mailbox = requested.Mailbox
+		q.isHashed = true
+	}
+	return q, true
+}
+
+// answer converts the result of a query into the answer for the peer.
+func (r *Responder) answer(q *Query, found *Result) peerAnswer {
+	answer := peerAnswer{
 		Since:     found.SearchedSince,
 		Whole:     found.Complete,
 		ByClient:  true,
-		ByMailbox: query.isHashed,
+		ByMailbox: q.isHashed,
 		ByServer:  true,
 	}
 	if len(found.Unsearchable) > 0 || len(found.ReadErrors) > 0 {
-		response.Error = "peer reads a log that cannot be searched"
+		answer.Error = "peer reads a log that cannot be searched"
 	} else if found.HasUnknownServer {
-		response.Error = "the log of the peer's mail server cannot be searched"
+		answer.Error = "the log of the peer's mail server cannot be searched"
 	}
 	for _, m := range found.peerEvents() {
 		m.redact()
 		kind, reason := r.Recognize(&m)
-		response.Events = append(response.Events, peerEvent{
+		answer.Events = append(answer.Events, peerEvent{
 			Source:       m.Source,
 			Time:         m.Time,
 			Accepted:     m.IsAccepted(),
@@ -188,7 +259,7 @@ func (r *Responder) search(ctx context.Context, request []byte) peerResponse {
 			OtherMailbox: m.isOtherMailbox,
 		})
 	}
-	return response
+	return answer
 }
 
 // Peers sends requests to the other nodes of the cluster.
@@ -208,55 +279,101 @@ type PeerResult struct {
 	IsByDomain bool
 }
 
-// SearchPeers runs the queries on all peers, and returns the results of the peers for each query.
-func SearchPeers(ctx context.Context, peers Peers, queries ...Query) (results [][]PeerResult) {
-	for _, q := range queries {
-		results = append(results, searchPeers(ctx, peers, q))
-	}
-	return results
-}
-
-// searchPeers runs a query on all peers. It sends them the domain, the clients, the servers and a keyed hash of the
-// mailbox.
-func searchPeers(ctx context.Context, peers Peers, q Query) []PeerResult {
-	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
+// SearchPeers runs the queries on all peers, and returns the results of the peers for each query. It sends them the
+// domain, the clients, the servers and a keyed hash of the mailbox. A peer reads its logs once for all queries whose
+// answers fit into one response. PeerResult.Err is set for each query that a peer has not answered.
+func SearchPeers(ctx context.Context, peers Peers, queries ...Query) [][]PeerResult {
+	ctx, cancel := context.WithTimeout(ctx, peerTotalTimeout)
 	defer cancel()
 
-	fields := peerRequest{Domain: q.Domain, Clients: q.Clients, Servers: q.Servers}
-	if q.Mailbox != "" && q.Hash != nil {
-		fields.Mailbox = q.Hash(q.Mailbox)
-		fields.KeyCheck = q.Hash("")
+	var requested []peerQuery
+	for i := range queries {
+		requested = append(requested, newPeerQuery(&queries[i]))
 	}
-	request, _ := json.Marshal(fields) // these types always encode
 
-	return task.Map(peers.PeerNames(), func(name string) PeerResult {
-		response, err := peers.Query(ctx, name, request)
-		if errors.Is(err, context.DeadlineExceeded) {
-			err = errors.New("request timed out")
+	byPeer := task.Map(peers.PeerNames(), func(node string) (results []PeerResult) {
+		answers, err := collectAnswers(ctx, peers, node, requested)
+		for i := range queries {
+			if i < len(answers) {
+				results = append(results, parseAnswer(&answers[i], node, &queries[i]))
+			} else {
+				results = append(results, PeerResult{Node: node, Err: err})
+			}
 		}
-		if err != nil {
-			return PeerResult{Node: name, Err: err}
-		}
-		return parseResponse(response, name, &q)
+		return results
 	})
+
+	byQuery := make([][]PeerResult, len(queries))
+	for _, results := range byPeer {
+		for i, result := range results {
+			byQuery[i] = append(byQuery[i], result)
+		}
+	}
+	return byQuery
 }
 
-// parseResponse decodes the response of the named node. The peer has not checked which clients are authorized to use the
-// domain, so parseResponse applies q.IsAuthorized.
-func parseResponse(data []byte, node string, q *Query) PeerResult {
+func newPeerQuery(q *Query) peerQuery {
+	requested := peerQuery{Domain: q.Domain, Clients: q.Clients, Servers: q.Servers, OmitsOthers: q.OmitsOthers}
+	if q.Mailbox != "" && q.Hash != nil {
+		requested.Mailbox = q.Hash(q.Mailbox)
+		requested.KeyCheck = q.Hash("")
+	}
+	return requested
+}
+
+// collectAnswers sends requests to a peer until it has answered all queries. If a request fails, it returns the answers
+// up to then, and the error.
+func collectAnswers(ctx context.Context, peers Peers, node string, queries []peerQuery) ([]peerAnswer, error) {
+	var answers []peerAnswer
+	for len(answers) < len(queries) {
+		more, err := sendRequest(ctx, peers, node, queries[len(answers):])
+		if err != nil {
+			return answers, err
+		}
+		answers = append(answers, more...)
+	}
+	return answers, nil
+}
+
+var errMalformedResponse = errors.New("malformed response from peer")
+
+// sendRequest sends a peer as many of the queries as fit into one request. Unless it fails, it returns the answers to
+// one or more of the leading queries.
+func sendRequest(ctx context.Context, peers Peers, node string, queries []peerQuery) ([]peerAnswer, error) {
+	ctx, cancel := context.WithTimeout(ctx, peerRequestTimeout)
+	defer cancel()
+
+	request := encodeLeading(len(queries), func(n int) any { return peerRequest{queries[0], queries[1:n]} })
+	encoded, err := peers.Query(ctx, node, request)
+	if errors.Is(err, context.DeadlineExceeded) {
+		return nil, errors.New("request timed out")
+	}
+	if err != nil {
+		return nil, err
+	}
+
 	var response peerResponse
-	if json.Unmarshal(data, &response) != nil || len(response.Events) > maxPeerEvents {
-		return PeerResult{Node: node, Err: errors.New("malformed response from peer")}
+	if json.Unmarshal(encoded, &response) != nil || len(response.More) >= len(queries) {
+		return nil, errMalformedResponse
+	}
+	return append([]peerAnswer{response.peerAnswer}, response.More...), nil
+}
+
+// parseAnswer converts an answer of the named node into a result. The peer has not checked which clients are authorized
+// to use the domain, so parseAnswer applies q.IsAuthorized.
+func parseAnswer(answer *peerAnswer, node string, q *Query) PeerResult {
+	if len(answer.Events) > maxPeerEvents {
+		return PeerResult{Node: node, Err: errMalformedResponse}
 	}
 
 	// Sort the newest event first, so that the most recent sources are the ones that fit into Result.Sources.
-	slices.SortFunc(response.Events, func(a, b peerEvent) int {
+	slices.SortFunc(answer.Events, func(a, b peerEvent) int {
 		return cmp.Or(b.Time.Compare(a.Time), a.Source.Compare(b.Source))
 	})
 
 	// Collect the events as a local search would.
 	s := search{query: *q}
-	for _, e := range response.Events {
+	for _, e := range answer.Events {
 		if !e.Source.IsValid() || e.Source.Zone() != "" || e.Source.Is4In6() {
 			continue
 		}
@@ -285,11 +402,11 @@ func parseResponse(data []byte, node string, q *Query) PeerResult {
 		})
 	}
 
-	found := PeerResult{Node: node, Result: s.result, IsByDomain: q.Mailbox != "" && !response.ByMailbox}
-	found.SearchedSince = response.Since
-	found.Complete = response.Whole
-	if response.Error != "" {
-		found.Err = errors.New(response.Error)
+	found := PeerResult{Node: node, Result: s.result, IsByDomain: q.Mailbox != "" && !answer.ByMailbox}
+	found.SearchedSince = answer.Since
+	found.Complete = answer.Whole
+	if answer.Error != "" {
+		found.Err = errors.New(answer.Error)
 	}
 	return found
 }

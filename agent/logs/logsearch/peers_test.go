@@ -3,18 +3,26 @@ package logsearch
 import (
 	"context"
 	"crypto/sha256"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"net/netip"
+	"reflect"
+	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/parse/maillog"
+	"github.com/mxshield/mxshield/gossip"
 )
 
 // testPeer is a cluster with one peer. It records the last exchange.
 type testPeer struct {
 	Responder
 	request, response string
+	requestCount      int
 }
 
 func newTestPeer(t *testing.T, key string) *testPeer {
@@ -33,8 +41,21 @@ func (*testPeer) PeerNames() []string { return []string{"mx2"} }
 
 func (p *testPeer) Query(ctx context.Context, _ string, request []byte) ([]byte, error) {
 	response := p.Respond(ctx, request)
+	if max(len(request), len(response)) > gossip.MaxQuery {
+		return nil, errors.New("the message is too long")
+	}
+	p.requestCount++
 	p.request, p.response = string(request), string(response)
 	return response, nil
+}
+
+// peerFunc is a cluster with one peer, which responds as the function does.
+type peerFunc func(ctx context.Context, request []byte) ([]byte, error)
+
+func (peerFunc) PeerNames() []string { return []string{"mx2"} }
+
+func (f peerFunc) Query(ctx context.Context, _ string, request []byte) ([]byte, error) {
+	return f(ctx, request)
 }
 
 // In the sample log, the host partner delivers a message for partner.example, and a second host is rejected. A peer
@@ -126,9 +147,145 @@ func TestPeerSearchRejectsInvalidRequests(t *testing.T) {
 		``, `{}`, `{"domain": "a b"}`, `{"domain": "news@partner.example"}`, `{"mail_of": [""]}`,
 		`{"mail_of": ["192.0.2.1/32", "192.0.2.2/32", "192.0.2.3/32", "192.0.2.4/32", "192.0.2.5/32"]}`,
 	} {
-		found := parseResponse(peer.Respond(t.Context(), []byte(request)), "mx2", &Query{})
+		response := peer.Respond(t.Context(), []byte(request))
+		respond := peerFunc(func(context.Context, []byte) ([]byte, error) { return response, nil })
+		found := SearchPeers(t.Context(), respond, Query{})[0][0]
 		if found.Err == nil || len(found.Sources) > 0 {
 			t.Errorf("request %q: got %+v, want only an error", request, found)
 		}
+	}
+}
+
+// peerTicket returns queries about the sample log. The second one is invalid.
+func peerTicket() []Query {
+	return []Query{
+		{Mailbox: "news@partner.example", Domain: "partner.example", Hash: hashWith("key")},
+		{Domain: "not a domain"},
+		{Mailbox: "orders@partner.example", Domain: "partner.example", Hash: hashWith("key"), OmitsOthers: true},
+		{Mailbox: "x@other.example", Domain: "other.example", Hash: hashWith("key")},
+		byNetwork("192.0.2.10/32"),
+	}
+}
+
+// checkPeerResults fails the test unless each query has the result that the peer gives for it alone.
+func checkPeerResults(t *testing.T, peer *testPeer, queries []Query, results [][]PeerResult) {
+	t.Helper()
+	for i, q := range queries {
+		if want := SearchPeers(t.Context(), peer, q)[0]; !reflect.DeepEqual(results[i], want) {
+			t.Errorf("query %d:\ngot  %+v\nwant %+v", i, results[i], want)
+		}
+	}
+}
+
+func TestPeerAnswersSeveralQueriesInOneResponse(t *testing.T) {
+	peer := newTestPeer(t, "key")
+	results := SearchPeers(t.Context(), peer, peerTicket()...)
+
+	if peer.requestCount != 1 {
+		t.Errorf("got %d requests, want 1", peer.requestCount)
+	}
+	for _, secret := range []string{"@", "news", "orders"} {
+		if exchange := peer.request + peer.response; strings.Contains(exchange, secret) {
+			t.Errorf("the exchange discloses %q: %s", secret, exchange)
+		}
+	}
+	for i, result := range results {
+		if err := result[0].Err; (err != nil) != (i == 1) {
+			t.Errorf("query %d: Err = %v, want an error only for the invalid query", i, err)
+		}
+	}
+	if found := results[2][0]; found.Others.Last() != nil {
+		t.Errorf("with OmitsOthers, Others = %+v, want none", found.Others)
+	}
+	checkPeerResults(t, peer, peerTicket(), results)
+}
+
+func TestQueriesThatDoNotFitAreSentAgain(t *testing.T) {
+	var log strings.Builder
+	for i := range maxSources {
+		client := fmt.Sprintf("2001:db8:1111:2222:3333:4444:5555:%x", 0x1000+i)
+		log.WriteString(strings.ReplaceAll(postfixRemote+postfixSent+postfixRemoved+postfixDenied, "192.0.2.10", client))
+	}
+	manyServers := Query{Domain: "absent.example"}
+	for range MaxServers {
+		manyServers.Servers = append(manyServers.Servers, netip.MustParsePrefix("2001:db8:1111:2222:3333:4444:5555:1/128"))
+	}
+
+	for name, queries := range map[string][]Query{
+		"long answers": slices.Repeat([]Query{{Domain: "firm.example"}}, 8),
+		"long queries": slices.Repeat([]Query{manyServers}, 8),
+		"many queries": slices.Repeat([]Query{{Domain: "absent.example"}}, maxPeerQueries+1),
+	} {
+		t.Run(name, func(t *testing.T) {
+			peer := newTestPeer(t, "key")
+			peer.Inputs = writeLogInput(t, stamp(log.String(), 1))
+			results := SearchPeers(t.Context(), peer, queries...)
+
+			if peer.requestCount != 2 {
+				t.Errorf("got %d requests, want 2", peer.requestCount)
+			}
+			checkPeerResults(t, peer, queries, results)
+		})
+	}
+}
+
+// Release 0.14.0 ignores all but the first query of a request. It reads the first answer as the whole response.
+func TestPeerThatAnswersOneQueryAtATime(t *testing.T) {
+	peer := newTestPeer(t, "key")
+	firstOnly := peerFunc(func(ctx context.Context, request []byte) ([]byte, error) {
+		var first peerQuery
+		if err := json.Unmarshal(request, &first); err != nil {
+			return nil, err
+		}
+		request, _ = json.Marshal(first)
+		return peer.Query(ctx, "mx2", request)
+	})
+
+	results := SearchPeers(t.Context(), firstOnly, peerTicket()...)
+	checkPeerResults(t, peer, peerTicket(), results)
+
+	response := string(peer.Respond(t.Context(), []byte(`{"domain": "partner.example"}`)))
+	if !strings.HasPrefix(response, `{"events":[{"source":`) || strings.Contains(response, "more_answers") {
+		t.Errorf("got the response %s, want the events at its top level", response)
+	}
+}
+
+func TestUnansweredQueriesHaveError(t *testing.T) {
+	for _, tt := range []struct {
+		name     string
+		delay    time.Duration
+		response string
+		answered int
+		err      string
+	}{
+		{"slow peer", peerSearchTimeout, `{"whole": true}`, 2, "timed out"},
+		{"silent peer", time.Hour, `{"whole": true}`, 0, "timed out"},
+		{"too many answers", 0, `{"more_answers": [{}, {}]}`, 3, "malformed"},
+		{"empty response", 0, ``, 0, "malformed"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			peer := peerFunc(func(ctx context.Context, _ []byte) ([]byte, error) {
+				select {
+				case <-time.After(tt.delay):
+					return []byte(tt.response), nil
+				case <-ctx.Done():
+					return nil, ctx.Err()
+				}
+			})
+
+			start := time.Now()
+			for i, results := range SearchPeers(t.Context(), peer, peerTicket()...) {
+				want := "<nil>"
+				if i >= tt.answered {
+					want = tt.err
+				}
+				if got := results[0]; got.Node != "mx2" || !strings.Contains(fmt.Sprint(got.Err), want) {
+					t.Errorf("%s, query %d: got %+v, want the error %q from mx2", tt.name, i, got, want)
+				}
+			}
+			if elapsed := time.Since(start); elapsed > peerTotalTimeout {
+				t.Errorf("%s: the search took %s, want at most %s", tt.name, elapsed, peerTotalTimeout)
+			}
+		})
 	}
 }

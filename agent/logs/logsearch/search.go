@@ -1,4 +1,4 @@
-// Package logsearch searches the mail logs backwards, either for a sender or for specific messages. For a sender, it
+// Package logsearch searches the mail logs backwards, either for senders or for specific messages. For a sender, it
 // finds the last accepted message, the last rejection, and the hosts that used the sender's domain. It keeps no state
 // between searches.
 //
@@ -10,7 +10,6 @@ package logsearch
 
 import (
 	"context"
-	"maps"
 	"net/netip"
 	"slices"
 	"time"
@@ -38,6 +37,10 @@ type Query struct {
 	// FROM address of a newsletter differs from the From header that recipients see.
 	Mailbox string
 	Domain  string // the MAIL FROM domain or one of its parent domains
+	// OmitsOthers leaves the other addresses of Domain out of Result.Others and Result.Sources. That makes the search
+	// for a user of a busy domain several times faster. A peer may ignore it.
+	OmitsOthers bool
+
 	Clients []netip.Prefix
 	// Servers send the mail of Domain. If one is rejected in a line that names no sender, as on connecting, that counts
 	// as the mail of another address.
@@ -180,114 +183,72 @@ type Result struct {
 	events map[eventKey]Match // the last acceptance and the last rejection of each of the Sources
 }
 
-// Search searches the logs of the inputs for a sender until ctx is done or the search limits are reached.
+// Search is like SearchAll for one sender.
 func Search(ctx context.Context, inputs []stream.Input, q Query) Result {
-	return newSearch(q).run(ctx, inputs)
+	return SearchAll(ctx, inputs, []Query{q})[0]
 }
 
-// SearchAll is like Search for several senders. It returns one result for each query.
-func SearchAll(ctx context.Context, inputs []stream.Input, queries []Query) (results []Result) {
-	for _, q := range queries {
-		results = append(results, Search(ctx, inputs, q))
-	}
-	return results
+// SearchAll searches the logs of the inputs for several senders, until ctx is done or the search limits are reached. It
+// returns one result for each query.
+//
+// It reads the logs once for all queries. Each gets the result that it would get alone, except that they share the time
+// limits. If a limit ends the search, Result.SearchedSince may therefore be later.
+func SearchAll(ctx context.Context, inputs []stream.Input, queries []Query) []Result {
+	return newPass(queries...).run(ctx, inputs)
 }
 
-func newSearch(q Query) *search {
-	return &search{query: q, words: newSearchWords(&q), startedAt: time.Now()}
-}
-
-func (s *search) run(ctx context.Context, inputs []stream.Input) Result {
-	scanCtx, stop := context.WithDeadline(ctx, s.startedAt.Add(searchTimeout))
-	defer stop()
-	s.scanLogs(scanCtx, inputs, s.isRelevant, s.searchBlock)
-	s.followOpenMessages(ctx, inputs)
-
-	for _, m := range slices.Concat(s.result.Latest.all(), s.result.Others.all()) {
-		m.redact()
-	}
-	s.result.HasUnknownServer = s.servers.hasUnknown()
-	s.result.SearchedSince = s.searchedSince()
-	if len(s.result.ReadErrors) > 0 {
-		s.result.Complete = false
-	}
-	slices.SortFunc(s.result.Sources, func(a, b Source) int { return b.LastSeen.Compare(a.LastSeen) })
-	return s.result
-}
-
-// search holds the state of one call of Search.
+// A search holds the state of one query.
 type search struct {
-	query     Query
-	words     searchWords
-	startedAt time.Time
-	lowerBuf  []byte // reused by toLower
+	coverage
+	query    Query
+	words    searchWords
+	lowerBuf []byte // reused by toLower
 
-	relevantBytes   int64 // total size of the blocks for which isRelevant was true
-	parsedBytes     int64 // total size of the lines that searchLines has parsed
-	skipsOthers     bool  // in the current block, only the mail of Query.Mailbox counts
-	parsesEveryLine bool  // set only by tests
+	relevantBytes int64 // total size of the blocks that were relevant to the query
+	skipsOthers   bool  // in the current block, only the mail of Query.Mailbox counts
+	servers       serverSample
 
-	event   maillog.Event // reused by readLine
-	servers serverSample
-
-	parser           *maillog.Parser
-	oldestTimestamps map[string]time.Time // oldest timestamp reached, by input ID
-	coveredSince     map[string]time.Time // the same, without a compressed file that has been read only in part
+	// openParser has parsed the last block that had an open message. It knows whether the site uses MailScanner, which
+	// changes the meaning of the message's later lines.
+	openParser *maillog.Parser
 
 	result Result
 }
 
-// isRelevant reports whether an undecoded block of a log contains the sender's domain or IP address, or may reject one
-// of its servers without naming the sender.
-func (s *search) isRelevant(raw []byte) bool {
-	return s.words.domain.Matches(raw) || s.words.addresses.Matches(raw) ||
-		len(s.query.Servers) > 0 && maillog.MayRejectWithoutSender(raw, s.isServer)
+func newSearch(q Query) *search {
+	return &search{query: q, words: newSearchWords(&q)}
 }
 
-// scanLogs passes the blocks of the logs to searchBlock, newest first, until that returns false or a limit is reached.
-// It records in s.result how much has been searched, and which logs could not be read.
-func (s *search) scanLogs(
-	ctx context.Context, inputs []stream.Input, isRelevant func([]byte) bool, searchBlock func(*reread.Block) bool,
-) {
-	s.parser = maillog.New(maillog.Options{})
-	s.oldestTimestamps = map[string]time.Time{}
-	s.coveredSince = map[string]time.Time{}
-	onError := func(err error) { s.result.ReadErrors = append(s.result.ReadErrors, err) }
-	blocks, unread := reread.Backward(ctx, inputs, isRelevant, onError)
-	s.result.Unsearchable = unread
-
-	for b := range blocks {
-		s.result.BytesSearched += int64(b.Size)
-		s.recordProgress(&b)
-		if !searchBlock(&b) || s.result.BytesSearched >= maxSearchBytes {
-			return
-		}
+// finishedResult completes the result after the last block, and returns it.
+func (s *search) finishedResult() Result {
+	r := s.result
+	for _, m := range slices.Concat(r.Latest.all(), r.Others.all()) {
+		m.redact()
 	}
-	s.result.Complete = ctx.Err() == nil
+	slices.SortFunc(r.Sources, func(a, b Source) int { return b.LastSeen.Compare(a.LastSeen) })
+
+	r.SearchedSince = s.searchedSince()
+	r.BytesSearched = s.bytesSearched
+	r.Complete = s.reachedStart && len(s.readErrors) == 0
+	r.Unsearchable = s.unsearchable
+	r.ReadErrors = s.readErrors
+	r.HasUnknownServer = s.servers.hasUnknown()
+	return r
 }
 
-// searchBlock searches one block of a log and reports whether the search should continue. It continues for a short time
-// after an accepted message of the sender itself has been found, because older lines can show further sources.
-func (s *search) searchBlock(b *reread.Block) bool {
-	s.servers.add(b, s.query.Formats)
-	if b.Relevant {
-		s.relevantBytes += int64(b.Size)
-		s.skipsOthers = s.hasEnoughOfOthers(b)
-		if part := s.selectLines(b); part != nil {
-			s.searchLines(part)
-		}
-	}
-
+// continuesAfter reports whether the search needs the blocks that follow b. It continues for a short time after an
+// accepted message of the sender itself has been found, because older lines can show further sources.
+func (s *search) continuesAfter(b *reread.Block, elapsed time.Duration) bool {
 	if s.query.Recipient != "" {
 		return s.result.Rejected == nil
 	}
-	isWithinLimits := time.Since(s.startedAt) < searchTimeoutAfterMatch && s.relevantBytes < maxBytesAfterMatch
+	isWithinLimits := elapsed < searchTimeoutAfterMatch && s.relevantBytes < maxBytesAfterMatch
 	return s.result.Accepted == nil || b.HasNewerRest || isWithinLimits
 }
 
 // hasEnoughOfOthers reports whether an answer has no use for the mail in a block that is from other addresses than
 // Query.Mailbox. That is the case if Result.Sources is full, and newer mail of the domain is known.
-func (s *search) hasEnoughOfOthers(b *reread.Block) bool {
+func (s *search) hasEnoughOfOthers(parser *maillog.Parser, b *reread.Block) bool {
 	r := &s.result
 	if r.Others.Accepted == nil {
 		return false
@@ -300,7 +261,7 @@ func (s *search) hasEnoughOfOthers(b *reread.Block) bool {
 	}
 
 	// The blocks of a compressed file, and those of several logs, are not in order.
-	end, ok := s.parser.Timestamp(b.LastLine())
+	end, ok := parser.Timestamp(b.LastLine())
 	if !ok || r.Others.Accepted.Time.Before(end) {
 		return false
 	}
@@ -312,36 +273,6 @@ func (s *search) hasEnoughOfOthers(b *reread.Block) bool {
 		}
 	}
 	return authorized == maxSources
-}
-
-// recordProgress records the oldest timestamp that the search has reached in the log that b belongs to. That is the
-// first timestamp in the block.
-func (s *search) recordProgress(b *reread.Block) {
-	for line, ref := range b.Lines() {
-		at, ok := s.parser.Timestamp(line, ref)
-		if !ok {
-			continue
-		}
-		if oldest, known := s.oldestTimestamps[b.InputID]; !known || at.Before(oldest) {
-			s.oldestTimestamps[b.InputID] = at
-		}
-		if !b.HasNewerRest {
-			s.coveredSince[b.InputID] = s.oldestTimestamps[b.InputID]
-		}
-		return
-	}
-}
-
-// searchedSince returns the time after which the lines of all logs have been searched, or zero if that is unknown.
-func (s *search) searchedSince() time.Time {
-	reached := slices.SortedFunc(maps.Values(s.coveredSince), time.Time.Compare)
-	switch {
-	case len(reached) == 0 || len(reached) < len(s.oldestTimestamps):
-		return time.Time{}
-	case s.result.Complete: // no log has older lines
-		return reached[0]
-	}
-	return reached[len(reached)-1] // the log that has been searched least far back
 }
 
 // addMatch records the source of a message, and keeps the message if it is the most recent one of its kind.

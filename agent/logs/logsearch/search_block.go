@@ -8,42 +8,42 @@ import (
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
-// This file finds the sender's messages in one block of a log. A rejection is a match at once. An accepted message
+// This file finds the senders' messages in one block of a log. A rejection is a match at once. An accepted message
 // becomes one after the last line, when its fate is known.
 
-// searchLines adds the sender's messages in a block to the result.
-func (s *search) searchLines(b *reread.Block) {
+// searchLines adds the messages in a block to the results of the searches to which it is relevant.
+func (p *pass) searchLines(b *reread.Block) {
 	// Blocks come newest first, so the state from the previous block is of no use.
-	s.parser = maillog.New(maillog.Options{MaxPending: maxPendingSessions, Recipients: true})
-	s.parsedBytes += int64(len(b.Preceding) + len(b.Text))
-	f := newFollower(s.parser)
+	p.parser = maillog.New(maillog.Options{MaxPending: maxPendingSessions, Recipients: true})
+	p.parsedBytes += int64(len(b.Preceding) + len(b.Text))
+	f := newFollower(p.parser)
 
 	// The preceding lines only rebuild the state of open sessions and messages.
 	for line, ref := range b.PrecedingLines() {
-		s.readLine(f, logLine{line, ref}, b.InputID)
+		p.readLine(f, logLine{line, ref}, b.InputID, nil)
 	}
 	earlier := len(f.accepted)
 
 	for line, ref := range b.Lines() {
-		if rejection := s.readLine(f, logLine{line, ref}, b.InputID); rejection != nil {
-			s.addMatch(*rejection)
-		}
+		p.readLine(f, logLine{line, ref}, b.InputID, p.relevant)
 	}
 
 	f.linkResubmissions()
 	for _, m := range f.accepted[earlier:] {
-		s.addAccepted(f, m, b.InputID)
+		for _, s := range p.relevant {
+			s.addAccepted(f, m, b.InputID)
+		}
 	}
 }
 
-// readLine passes a line to the follower. It returns the match if the line shows that the sender was rejected.
-func (s *search) readLine(f *follower, line logLine, log string) *Match {
-	progress := s.parser.Progress(line.text, line.ref)
+// readLine passes a line to the follower. If the line shows a rejection, it also passes that to the searches.
+func (p *pass) readLine(f *follower, line logLine, log string, searches []*search) {
+	progress := p.parser.Progress(line.text, line.ref)
 	m := f.observe(&progress, line)
 
 	// The event adds what needs earlier lines, such as the client of a session, and the kind of a rejection.
-	e := &s.event
-	if !s.parser.Parse(line.text, line.ref, e) {
+	e := &p.event
+	if !p.parser.Parse(line.text, line.ref, e) {
 		*e = maillog.Event{Kind: maillog.Other, Source: progress.Client}
 	}
 
@@ -57,7 +57,7 @@ func (s *search) readLine(f *follower, line logLine, log string) *Match {
 			m.isSubmission = m.isSubmission || e.Submission || e.Kind == maillog.AuthSuccess
 		}
 		f.accept(m, line)
-		return nil
+		return
 	}
 
 	switch {
@@ -68,16 +68,19 @@ func (s *search) readLine(f *follower, line logLine, log string) *Match {
 			m.rejection = new(rejection)
 			m.rejection.Line = string(line.text)
 		}
-		return s.matchRejection(rejection, &progress, line.text)
+		for _, s := range searches {
+			s.addRejection(rejection, &progress, line.text)
+		}
 
 	case m != nil && m.rejection != nil && progress.Sender != nil && !progress.IsAccepted:
 		rejection := *m.rejection
 		rejection.Source = progress.Client
 		rejection.isSubmission = progress.IsSubmission
 		withSender := fmt.Appendf(nil, "%s; from=<%s>", rejection.Line, progress.Sender)
-		return s.matchRejection(rejection, &progress, withSender)
+		for _, s := range searches {
+			s.addRejection(rejection, &progress, withSender)
+		}
 	}
-	return nil
 }
 
 // rejectionOf returns the match for a line that rejects mail. It lacks the text of the line.
@@ -99,8 +102,8 @@ func rejectionOf(f *follower, progress *maillog.Progress, e *maillog.Event, line
 	return m
 }
 
-// matchRejection completes the match for a rejection of the sender. It returns nil for any other rejection.
-func (s *search) matchRejection(m Match, progress *maillog.Progress, line []byte) *Match {
+// addRejection completes the match for a rejection, and adds it to the result if it concerns the sender.
+func (s *search) addRejection(m Match, progress *maillog.Progress, line []byte) {
 	matches, otherMailbox := s.matchesSender(m.Source, progress.Sender)
 	switch {
 	case s.query.Recipient != "":
@@ -118,10 +121,10 @@ func (s *search) matchRejection(m Match, progress *maillog.Progress, line []byte
 		m.Source = localSource
 	}
 	if !matches || m.isOtherMailbox && s.skipsOthers || !m.Source.IsValid() || m.Time.IsZero() {
-		return nil
+		return
 	}
 	m.Line = string(line)
-	return new(m)
+	s.addMatch(m)
 }
 
 // addAccepted adds an accepted message to the result, if it is from the sender and is not a copy.
@@ -158,6 +161,7 @@ func (s *search) addAccepted(f *follower, m *message, log string) {
 	fate := m.fate()
 	if fate.isOpen {
 		accepted.open = s.newOpenMessage(accepted, m)
+		s.openParser = f.parser
 	}
 	s.addWithFate(accepted, fate)
 }

@@ -326,13 +326,15 @@ func TestSearchCoversCompressedFileOnlyAtItsEnd(t *testing.T) {
 	inputs := []stream.Input{tail.NewFile(path, tail.FileOptions{})}
 
 	for limit, want := range map[int]time.Time{1: testDay, 2: testDay, 3: oldest, 4: oldest} {
-		s := newSearch(Query{})
+		var c coverage
 		blocks := 0
-		s.scanLogs(t.Context(), inputs, s.isRelevant, func(*reread.Block) bool {
+		searchBlock := func(*reread.Block) {
 			blocks++
-			return blocks < limit
-		})
-		if got := s.searchedSince(); !got.Equal(want) {
+			c.hasEnded = blocks == limit
+		}
+		scanLogs(t.Context(), inputs, func([]byte) bool { return false }, searchBlock, &c)
+
+		if got := c.searchedSince(); !got.Equal(want) {
 			t.Errorf("a search of %d blocks covers the time since %s, want %s", limit, got, want)
 		}
 	}
@@ -349,8 +351,8 @@ func TestOnlyOwnAcceptedMailEndsSearchEarly(t *testing.T) {
 		"own mail in a compressed file": {found: Result{Latest: accepted}, hasNewerRest: true, continues: true},
 		"mail of a colleague":           {found: Result{Others: accepted}, continues: true},
 	} {
-		s := search{result: tt.found, startedAt: time.Now().Add(-searchTimeoutAfterMatch)}
-		if got := s.searchBlock(&reread.Block{HasNewerRest: tt.hasNewerRest}); got != tt.continues {
+		s := search{result: tt.found}
+		if got := s.continuesAfter(&reread.Block{HasNewerRest: tt.hasNewerRest}, searchTimeoutAfterMatch); got != tt.continues {
 			t.Errorf("%s: the search continues = %t, want %t", name, got, tt.continues)
 		}
 	}

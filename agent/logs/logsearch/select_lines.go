@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"iter"
 	"maps"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -12,7 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
-// This file selects the lines of a block that must be parsed. The selection starts with the lines that match the query.
+// This file selects the lines of a block that must be parsed. The selection starts with the lines that match a query.
 // It then adds the lines that share a queue ID or a Message-ID with a selected one, until there are no more. Where that
 // does not suffice, which package maillog decides, the whole block is parsed.
 
@@ -39,20 +40,21 @@ type blockPart struct {
 	selected map[int]bool // by the offset of the line
 }
 
-// selectLines returns a block with the lines of b that can affect the result, or nil if there are none.
-func (s *search) selectLines(b *reread.Block) *reread.Block {
-	if s.parsesEveryLine {
+// selectLines returns a block with the lines of b that can affect the result of a search, or nil if there are none.
+func (p *pass) selectLines(b *reread.Block) *reread.Block {
+	if len(p.relevant) == 0 {
+		return nil
+	}
+	if p.parsesEveryLine {
 		return b
 	}
 
 	sel := selection{
-		parser: s.parser,
+		parser: p.parser,
 		parts:  [2]blockPart{{b.Preceding, map[int]bool{}}, {b.Text, map[int]bool{}}},
 		ids:    map[uint64]bool{},
 	}
-	for _, part := range sel.parts {
-		s.selectMatchingLines(&sel, part)
-	}
+	sel.addMatchingLines(p.relevant, p.wordSets)
 	if sel.size == 0 {
 		return nil
 	}
@@ -69,18 +71,33 @@ func (s *search) selectLines(b *reread.Block) *reread.Block {
 
 func (p blockPart) offsets() []int { return slices.Sorted(maps.Keys(p.selected)) }
 
-// selectMatchingLines selects the lines that have the sender, the client or the recipient of the query.
-func (s *search) selectMatchingLines(sel *selection, part blockPart) {
-	sel.add(part, s.words.addresses.Lines(part.text), nil)
-
-	senders := s.words.domain
-	if s.skipsOthers {
-		senders = s.words.mailbox
+// addMatchingLines selects the lines that have the sender, the client or the recipient of one of the searches.
+func (sel *selection) addMatchingLines(searches []*search, wordSets wordSetCache) {
+	var addressWords, senderWords []string
+	var servers []netip.Prefix
+	for _, s := range searches {
+		addressWords = append(addressWords, s.words.addresses...)
+		if s.skipsOthers {
+			senderWords = append(senderWords, s.words.mailbox...)
+		} else {
+			senderWords = append(senderWords, s.words.domain...)
+			servers = append(servers, s.query.Servers...)
+		}
 	}
-	sel.add(part, senders.LinesExcept(part.text, maillog.EndsInOtherField), s.hasWantedSender)
 
-	if len(s.query.Servers) > 0 && !s.skipsOthers {
-		sel.add(part, maillog.RejectionsWithoutSender(part.text, s.isServer), nil)
+	addresses := wordSets.get(addressWords)
+	senders := wordSets.get(senderWords)
+	isServer := func(client netip.Addr) bool { return isInNetworks(client, servers) }
+	hasWantedSender := func(progress *maillog.Progress) bool {
+		return slices.ContainsFunc(searches, func(s *search) bool { return s.hasWantedSender(progress) })
+	}
+
+	for _, part := range sel.parts {
+		sel.add(part, addresses.Lines(part.text), nil)
+		sel.add(part, senders.LinesExcept(part.text, maillog.EndsInOtherField), hasWantedSender)
+		if len(servers) > 0 {
+			sel.add(part, maillog.RejectionsWithoutSender(part.text, isServer), nil)
+		}
 	}
 }
 

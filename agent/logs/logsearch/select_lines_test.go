@@ -28,11 +28,11 @@ func userQuery(name string) Query {
 	return Query{Domain: "ours.example", Mailbox: name + "@ours.example", Servers: servers, IsOwnDomain: isOurs}
 }
 
-// newUntimedSearch returns a search whose end does not depend on the speed of the machine.
-func newUntimedSearch(q Query) *search {
-	s := newSearch(q)
-	s.startedAt = time.Now().Add(time.Hour)
-	return s
+// newUntimedPass returns a pass whose end does not depend on the speed of the machine.
+func newUntimedPass(queries ...Query) *pass {
+	p := newPass(queries...)
+	p.startedAt = time.Now().Add(time.Hour)
+	return p
 }
 
 // checkSelection fails the test if parsing every line changes the result of a query.
@@ -40,10 +40,10 @@ func checkSelection(t *testing.T, name string, inputs []stream.Input, q Query) {
 	t.Helper()
 	var results [2]Result
 	for i := range results {
-		s := newUntimedSearch(q)
-		s.parsesEveryLine = i == 1
-		s.servers.hasFormatMail = true // the sample takes longer than the search of a small log
-		results[i] = s.run(t.Context(), inputs)
+		p := newUntimedPass(q)
+		p.parsesEveryLine = i == 1
+		p.searches[0].servers.hasFormatMail = true // the sample takes longer than the search of a small log
+		results[i] = p.run(t.Context(), inputs)[0]
 	}
 
 	if got, want := results[0], results[1]; !reflect.DeepEqual(got, want) {
@@ -238,13 +238,20 @@ func TestSelectionKeepsRepeatedRejection(t *testing.T) {
 
 func TestSearchEndsAtSizeLimitOnlyAfterMatch(t *testing.T) {
 	for _, accepted := range []*Match{nil, new(Match)} {
-		s := newUntimedSearch(Query{})
+		p := newUntimedPass(Query{Domain: "firm.example"})
+		s := p.searches[0]
 		s.result.Accepted = accepted
-		if !s.searchBlock(&reread.Block{Size: maxBytesAfterMatch}) {
+		searchText := func(text string) {
+			p.searchBlock(&reread.Block{Size: maxBytesAfterMatch, Relevant: p.isRelevant([]byte(text))})
+		}
+
+		searchText("other.example")
+		if s.hasEnded {
 			t.Error("the search ends after an irrelevant block")
 		}
-		if got := s.searchBlock(&reread.Block{Size: maxBytesAfterMatch, Relevant: true}); got != (accepted == nil) {
-			t.Errorf("with the accepted message %v, the search continues = %t", accepted, got)
+		searchText("firm.example")
+		if s.hasEnded != (accepted != nil) {
+			t.Errorf("with the accepted message %v, the search has ended = %t", accepted, s.hasEnded)
 		}
 	}
 }
@@ -300,14 +307,14 @@ func TestSearchForUserParsesFewLines(t *testing.T) {
 		inputs := writeLogInput(t, log)
 
 		for user, hasMail := range map[string]bool{"first": true, "user7": true, "reader": false} {
-			s := newUntimedSearch(userQuery(user))
-			found := s.run(t.Context(), inputs)
+			p := newUntimedPass(userQuery(user))
+			found := p.run(t.Context(), inputs)[0]
 
 			if (found.Accepted != nil) != hasMail || len(found.Sources) != maxSources || !found.Complete {
 				t.Errorf("%s, %s: got %+v with %d sources", server, user, found.Latest, len(found.Sources))
 			}
-			if limit := int64(len(log) / 25); s.parsedBytes > limit {
-				t.Errorf("%s, %s: %d bytes were parsed, want at most %d", server, user, s.parsedBytes, limit)
+			if limit := int64(len(log) / 25); p.parsedBytes > limit {
+				t.Errorf("%s, %s: %d bytes were parsed, want at most %d", server, user, p.parsedBytes, limit)
 			}
 		}
 		checkSelection(t, server.String(), inputs, userQuery("first"))
@@ -318,17 +325,17 @@ func TestSearchForUserParsesFewLines(t *testing.T) {
 func TestOldHostOfDomainIsFoundWhileSourcesHaveRoom(t *testing.T) {
 	old := stamp(strings.ReplaceAll(postfixRemote+postfixSent, "kim@firm", "kim@ours"), 24)
 	inputs := writeLogInput(t, old+siteLog(maillog.Postfix, 6000, maxSources-1))
-	found := newUntimedSearch(userQuery("reader")).run(t.Context(), inputs)
+	found := newUntimedPass(userQuery("reader")).run(t.Context(), inputs)[0]
 	if n := len(found.Sources); n != maxSources || found.Sources[n-1].Addr != partner {
 		t.Errorf("Sources = %+v, want %d that end with %s", found.Sources, maxSources, partner)
 	}
 }
 
 func BenchmarkSearch(b *testing.B) {
-	peerQuery := userQuery("reader")
-	peerQuery.Hash = hashWith("key")
-	peerQuery.Mailbox = peerQuery.Hash(peerQuery.Mailbox)
-	peerQuery.isHashed = true
+	hashedQuery := userQuery("reader")
+	hashedQuery.Hash = hashWith("key")
+	hashedQuery.Mailbox = hashedQuery.Hash(hashedQuery.Mailbox)
+	hashedQuery.isHashed = true
 
 	for _, site := range []struct {
 		name  string
@@ -345,7 +352,7 @@ func BenchmarkSearch(b *testing.B) {
 				"own-domain":   {Domain: "ours.example"},
 				"other-domain": {Domain: "firm7.example"},
 				"client":       byNetwork("198.18.1.177/32"),
-				"peer":         peerQuery,
+				"peer":         hashedQuery,
 			} {
 				b.Run(name, func(b *testing.B) {
 					for b.Loop() {

@@ -4,6 +4,7 @@ package reread
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"iter"
 	"time"
@@ -31,7 +32,12 @@ type Block struct {
 	refTime time.Time // time of the last write to the log
 	// If the lines were decoded from the records of a container or the journal, each has its own reference time.
 	precedingRefTimes, textRefTimes []time.Time
+
+	head *Block // the first lines of a relevant block of a container's records
 }
+
+// AsIrrelevant returns the lines that Backward would have yielded if the block were irrelevant.
+func (b *Block) AsIrrelevant() *Block { return cmp.Or(b.head, b) }
 
 // Lines yields each line of b.Text, with the reference time that completes a timestamp without a year or zone.
 func (b *Block) Lines() iter.Seq2[[]byte, time.Time] { return b.lines(b.Text, b.textRefTimes) }
@@ -111,8 +117,9 @@ func decodeAll[R any](records iter.Seq[R], decode func(R) (record.Line, error)) 
 // each log in turn. The blocks within a compressed file come oldest first. A block is valid until the next one is
 // yielded.
 //
-// isRelevant reports whether a block's raw text may contain a match. If a file holds a container's records, only the
-// first lines of an irrelevant block are yielded, because decoding is slow.
+// isRelevant reports whether a block's raw text may contain a match. It is called once for each block, just before the
+// block is yielded. If a file holds a container's records, only the first lines of an irrelevant block are yielded,
+// because decoding is slow.
 //
 // unread lists the IDs of the inputs that cannot be reread, such as sockets. onError is called during the iteration for
 // each log that cannot be read to its end; it may be nil.

@@ -125,11 +125,21 @@ func (f *reverseFileReader) scanFile(path string, yield func(Block) bool) error 
 // decode replaces the container's records in a block with their lines. Decoding is slow, so of an irrelevant block it
 // keeps only the start, which shows how far back the search has got.
 func (f *reverseFileReader) decode(b *Block, format record.Format) {
+	head := *b
+	head.Preceding = nil
+	head.Text = b.Text[:min(len(b.Text), irrelevantHeadSize)]
+	f.decodeRecords(&head, format)
 	if !b.Relevant {
-		b.Preceding = nil
-		b.Text = b.Text[:min(len(b.Text), irrelevantHeadSize)]
+		*b = head
+		return
 	}
 
+	f.decodeRecords(b, format)
+	b.head = &head
+}
+
+// decodeRecords replaces all records in a block with their lines.
+func (f *reverseFileReader) decodeRecords(b *Block, format record.Format) {
 	decoder := record.NewDecoder(record.NewZoneDetector(f.parseTimestamp, nil), record.Options{Program: f.program})
 	decode := func(line []byte) (record.Line, error) { return decoder.Decode(format, bytes.TrimRight(line, "\r\n")) }
 	b.Preceding, b.precedingRefTimes = decodeAll(bytes.Lines(b.Preceding), decode)

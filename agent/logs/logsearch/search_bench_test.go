@@ -1,0 +1,155 @@
+package logsearch
+
+import (
+	"compress/gzip"
+	"errors"
+	"fmt"
+	"io"
+	"net/netip"
+	"os"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/logs/stream"
+	"github.com/mxshield/mxshield/agent/parse/maillog"
+)
+
+// foreignQuery returns the query for a mailbox in a domain that has a strict SPF record.
+func foreignQuery(mailbox string) Query {
+	_, domain, _ := strings.Cut(mailbox, "@")
+	servers := netip.MustParsePrefix("192.0.2.0/24")
+	return Query{
+		Domain:       domain,
+		Mailbox:      mailbox,
+		Servers:      []netip.Prefix{servers},
+		IsAuthorized: servers.Contains,
+		IsOwnDomain:  isOurs,
+	}
+}
+
+// ticketLog returns a siteLog of the given size. It starts with one message from each of the rare domains.
+func ticketLog(server maillog.MTA, size, hosts int, rareDomains ...string) string {
+	message := postfixRemote + postfixSent + postfixRemoved
+	if server == maillog.Exim {
+		message = eximRemote + eximSent
+	}
+	var rare string
+	for _, domain := range rareDomains {
+		rare += strings.ReplaceAll(message, "firm.example", domain)
+	}
+
+	const sampleSize = 1000
+	messages := size / (len(siteLog(server, sampleSize, hosts)) / sampleSize)
+	return stamp(rare, messages/3600+2) + siteLog(server, messages, hosts)
+}
+
+// compress returns text in the format of gzip.
+func compress(t testing.TB, text string) string {
+	t.Helper()
+	var compressed strings.Builder
+	w := gzip.NewWriter(&compressed)
+	_, err := io.WriteString(w, text)
+	if err := errors.Join(err, w.Close()); err != nil {
+		t.Fatal(err)
+	}
+	return compressed.String()
+}
+
+// writeCompressedInput returns an input whose log is empty, and whose rotated file has the text.
+func writeCompressedInput(t testing.TB, text string) []stream.Input {
+	t.Helper()
+	inputs := writeLogInput(t, "")
+	path := logPath(inputs) + ".1.gz"
+	if err := os.WriteFile(path, []byte(compress(t, text)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Chtimes(path, testDay, testDay); err != nil {
+		t.Fatal(err)
+	}
+	return inputs
+}
+
+// cpuTimeOf returns the CPU time that this process uses while f runs.
+func cpuTimeOf(f func()) time.Duration {
+	used := func() time.Duration {
+		var usage syscall.Rusage
+		_ = syscall.Getrusage(syscall.RUSAGE_SELF, &usage) // it fails only for invalid arguments
+		return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
+	}
+	before := used()
+	f()
+	return used() - before
+}
+
+// BenchmarkTicket compares the CPU time of a search for five mailboxes with that for the first of them. The logs have
+// 600 MB, or 20 MB with -short.
+func BenchmarkTicket(b *testing.B) {
+	size := 600e6
+	if testing.Short() {
+		size = 20e6
+	}
+
+	foreign := []Query{
+		foreignQuery("joe@absent.example"),
+		foreignQuery("kim@seldom.example"),
+		foreignQuery("sales@web.test"),
+		foreignQuery("kim@rare-partner.example"),
+		foreignQuery("info@northwind-traders.example"),
+	}
+	users := []Query{userQuery("user7"), userQuery("user8")}
+	// These users have sent no mail, so the search for them does not end early.
+	readers := []Query{userQuery("reader"), userQuery("nobody")}
+	readersOnly := slices.Clone(readers)
+	for i := range readersOnly {
+		readersOnly[i].OmitsOthers = true
+	}
+
+	tickets := []struct {
+		name    string
+		queries []Query
+	}{
+		{"foreign", foreign},
+		{"foreign-and-users", slices.Concat(foreign[:3], users)},
+		{"foreign-and-readers", slices.Concat(foreign[:3], readers)},
+		{"foreign-and-readers-omitting-others", slices.Concat(foreign[:3], readersOnly)},
+		{"readers-and-foreign", slices.Concat(readers, foreign[:3])},
+	}
+
+	for _, site := range []struct {
+		name  string
+		mta   maillog.MTA
+		hosts int
+		write func(testing.TB, string) []stream.Input
+	}{
+		{"postfix", maillog.Postfix, 1000, writeLogInput},
+		{"postfix-webmail", maillog.Postfix, 2, writeLogInput},
+		{"postfix-gzip", maillog.Postfix, 1000, writeCompressedInput},
+		{"exim", maillog.Exim, 1000, writeLogInput},
+	} {
+		b.Run(fmt.Sprint("site=", site.name), func(b *testing.B) {
+			inputs := site.write(b, ticketLog(site.mta, int(size), site.hosts, "seldom.example", "rare-partner.example"))
+			debug.FreeOSMemory() // or collecting the text would count as a part of the search
+
+			for _, ticket := range tickets {
+				b.Run(fmt.Sprint("ticket=", ticket.name), func(b *testing.B) { benchmarkTicket(b, inputs, ticket.queries) })
+			}
+		})
+	}
+}
+
+func benchmarkTicket(b *testing.B, inputs []stream.Input, queries []Query) {
+	var one, five time.Duration
+	for b.Loop() {
+		one += cpuTimeOf(func() { SearchAll(b.Context(), inputs, queries[:1]) })
+		five += cpuTimeOf(func() { SearchAll(b.Context(), inputs, queries) })
+	}
+
+	b.ReportMetric(0, "ns/op") // the sum of both searches means nothing
+	b.ReportMetric(one.Seconds()*1000/float64(b.N), "cpu-ms/one")
+	b.ReportMetric(five.Seconds()*1000/float64(b.N), "cpu-ms/five")
+	b.ReportMetric(five.Seconds()/one.Seconds(), "five/one")
+}
