@@ -94,6 +94,7 @@ func (s *search) matchesSender(client netip.Addr, address []byte) (matches, othe
 	if s.isRewrittenHere(address) {
 		address = maillog.UndoSRS(address)
 	}
+	address = maillog.UndoBATV(address)
 	if !s.isInDomain(address) {
 		return false, false
 	}
@@ -107,6 +108,9 @@ func (s *search) matchesSender(client netip.Addr, address []byte) (matches, othe
 	}
 	return true, sender != s.query.Mailbox
 }
+
+// untaggedMailbox returns q.Mailbox without its BATV tag. It has one if it comes from a pasted bounce.
+func (q *Query) untaggedMailbox() string { return string(maillog.UndoBATV([]byte(q.Mailbox))) }
 
 // matchesReply reports whether a line has the recipient and the reply of a query by Query.Recipient.
 func (s *search) matchesReply(line []byte) bool {

@@ -50,3 +50,34 @@ func TestIPv6ClientIsFoundInEveryNotation(t *testing.T) {
 		}
 	}
 }
+
+func TestSenderIsFoundWithBATVTag(t *testing.T) {
+	for sender, isKim := range map[string]bool{
+		"prvs=0123ABCDEF=Kim@firm.example":                            true,
+		"msprvs1=20730e3251QZP=kim@firm.example":                      true,
+		"btv1==294f11ee0bf==kim@firm.example":                         true,
+		"SRS0=ab=cd=firm.example=prvs=0123abcdef=kim@ours.example":    true,
+		"SRS0=ab=cd=firm.example=btv1==294f11ee0bf==kim@ours.example": true,
+
+		"prvs=0123abcdef=bob@firm.example":    false,
+		"prvs=0123abcdef=joakim@firm.example": false,
+		"list=0123abcdef=kim@firm.example":    false,
+	} {
+		for _, lines := range []string{postfixRemote, postfixDenied, eximRemote, sendmailRemote} {
+			peer := newTestPeer(t, "key")
+			peer.IsOwnDomain = isOurs
+			peer.Inputs = writeLogInput(t, stamp(strings.Replace(lines, "kim@firm.example", sender, 1), 1))
+
+			// With OmitsOthers, only the forms of the mailbox select the lines.
+			q := Query{Domain: "firm.example", OmitsOthers: true, IsOwnDomain: isOurs, Hash: hashWith("key")}
+			for _, q.Mailbox = range []string{"kim@firm.example", "prvs=0456fedcba=kim@firm.example"} {
+				if found := Search(t.Context(), peer.Inputs, q); (found.Last() != nil) != isKim {
+					t.Errorf("%s, searching for %s in %q: got %+v", sender, q.Mailbox, lines, found.Last())
+				}
+				if found := SearchPeers(t.Context(), peer, q)[0][0]; (found.Last() != nil) != isKim {
+					t.Errorf("%s, asking a peer for %s in %q: got %+v", sender, q.Mailbox, lines, found.Last())
+				}
+			}
+		}
+	}
+}

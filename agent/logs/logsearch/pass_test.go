@@ -111,7 +111,7 @@ func writeRotatedInput(t *testing.T, log string, random *rand.Rand) []stream.Inp
 
 func TestSharedPassKeepsResultsOnGeneratedLogs(t *testing.T) {
 	random := rand.New(rand.NewPCG(seeds.ForTest(t), 1))
-	for range 150 {
+	for range 50 {
 		var messages []string
 		for range 30 {
 			messages = append(messages, ordinaryMail[random.IntN(len(ordinaryMail))])

@@ -315,7 +315,7 @@ func SearchPeers(ctx context.Context, peers Peers, queries ...Query) [][]PeerRes
 func newPeerQuery(q *Query) peerQuery {
 	requested := peerQuery{Domain: q.Domain, Clients: q.Clients, Servers: q.Servers, OmitsOthers: q.OmitsOthers}
 	if q.Mailbox != "" && q.Hash != nil {
-		requested.Mailbox = q.Hash(q.Mailbox)
+		requested.Mailbox = q.Hash(q.untaggedMailbox())
 		requested.KeyCheck = q.Hash("")
 	}
 	return requested

@@ -34,7 +34,7 @@ const (
 // Query selects mail by its MAIL FROM address, its client address or its recipient. Names must be in lower case.
 type Query struct {
 	// Mailbox is the MAIL FROM address to search for; if it is empty, any address in Domain matches. Note that the MAIL
-	// FROM address of a newsletter differs from the From header that recipients see.
+	// FROM address of a newsletter differs from the From header that recipients see. A BATV tag is ignored.
 	Mailbox string
 	Domain  string // the MAIL FROM domain or one of its parent domains
 	// OmitsOthers leaves the other addresses of Domain out of Result.Others and Result.Sources. That makes the search
@@ -216,6 +216,7 @@ type search struct {
 }
 
 func newSearch(q Query) *search {
+	q.Mailbox = q.untaggedMailbox()
 	return &search{query: q, words: newSearchWords(&q)}
 }
 

@@ -155,6 +155,8 @@ var ordinaryMail = []string{
 		"postfix/smtp[4]: AAAA01: to=<anna@ours.example>, relay=127.0.0.1[127.0.0.1]:10024, delay=1, dsn=2.0.0, " +
 		"status=sent (250 2.0.0 Ok: queued as BBBB02)\n",
 	strings.Replace(postfixRemote, "kim@firm.example", "SRS0=ab=cd=firm.example=kim@ours.example", 1) + postfixSent,
+	strings.Replace(postfixRemote, "from=<kim", "from=<prvs=0123abcdef=kim", 1) + postfixSent,
+	strings.Replace(postfixRemote, "kim@firm.example", "SRS0=ab=cd=firm.example=prvs=0123abcdef=kim@ours.example", 1),
 	"postfix/smtpd[1]: NOQUEUE: reject: CONNECT from out.firm.example[192.0.2.10]: 554 5.7.1 No; proto=SMTP\n",
 	postfixDenied,
 	eximRemote + eximSent,

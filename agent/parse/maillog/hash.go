@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"regexp"
 	"slices"
+	"strings"
 )
 
 // nameHasher hashes user names, email addresses and queue IDs. Events and tables hold these hashes instead of the
@@ -68,6 +69,31 @@ func UndoSRS(sender []byte) []byte {
 	if contains(sender, "=") {
 		if match := srsSender.FindSubmatch(sender); match != nil {
 			return slices.Concat(match[2], []byte("@"), match[1])
+		}
+	}
+	return sender
+}
+
+// batvPrefixes start the tags of Bounce Address Tag Validation. The tag is followed by the separator that ends its
+// prefix, and then by the original address:
+//
+//	prvs=TAG=joe@example.net     (Exim and most gateways)
+//	msprvs1=TAG=joe@example.net  (SparkPost)
+//	btv1==TAG==joe@example.net   (Barracuda)
+var batvPrefixes = []string{"prvs=", "msprvs1=", "btv1=="}
+
+// UndoBATV returns the original address in an address with a BATV tag, and any other address as it is. The address must
+// be in lower case.
+func UndoBATV(sender []byte) []byte {
+	for _, prefix := range batvPrefixes {
+		if !hasPrefix(sender, prefix) {
+			continue
+		}
+
+		separator := prefix[strings.IndexByte(prefix, '='):]
+		tag, original, _ := cut(sender[len(prefix):], separator)
+		if len(tag) > 0 && !contains(tag, "@") && index(original, "@") > 0 {
+			return original
 		}
 	}
 	return sender

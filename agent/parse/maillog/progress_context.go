@@ -11,10 +11,17 @@ import (
 // This file tells a search which lines it can skip. Most lines of Postfix and Exim depend only on the lines with which
 // they share an ID, so a Parser that gets only those reports the same about a message. The exceptions are listed here.
 
-// SenderForms returns the texts of which a sender contains one if it is the given address, or its SRS form.
+// SenderForms returns the texts of which a sender contains one if it is the given address, possibly with a BATV tag or
+// rewritten by SRS.
 func SenderForms(address string) []string {
 	localPart, domain, _ := strings.Cut(address, "@")
-	return []string{address, domain + "=" + localPart} // see UndoSRS
+	forms := []string{address, domain + "=" + localPart} // see UndoSRS
+
+	// In an SRS address, a BATV tag separates the domain from the local part.
+	for _, prefix := range batvPrefixes {
+		forms = append(forms, domain+"="+prefix)
+	}
+	return forms
 }
 
 // EndsInOtherField reports whether text ends within a field that has an email address, but not Progress.Sender. It
