@@ -106,7 +106,7 @@ func (r *Result) matches() []Match {
 	for _, m := range slices.Concat(r.Latest.all(), r.Others.all()) {
 		matches = append(matches, *m)
 	}
-	return append(matches, slices.SortedFunc(maps.Values(r.events), newestFirst)...)
+	return append(matches, r.sortedEvents()...)
 }
 
 // A followUp holds the state of following the open messages of one search.

@@ -25,7 +25,12 @@ func checkSharedPass(t *testing.T, name string, inputs []stream.Input, queries [
 	results := newUntimedPass(queries...).run(t.Context(), inputs)
 	for i, q := range queries {
 		want := newUntimedPass(q).run(t.Context(), inputs)[0]
-		if got := results[i]; !reflect.DeepEqual(got, want) {
+		got := results[i]
+		if !q.isFromPeer { // only a peer gets the events, and only then are their open messages followed
+			got.events = nil
+			want.events = nil
+		}
+		if !reflect.DeepEqual(got, want) {
 			t.Fatalf("%s, %+v:\ngot  %+v\n%+v\nwant %+v\n%+v", name, q, got, got.matches(), want, want.matches())
 		}
 	}

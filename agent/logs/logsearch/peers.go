@@ -115,6 +115,14 @@ func (r *Result) recordPeerEvent(m Match) {
 	}
 }
 
+// sortedEvents returns r.events, newest first. Events with equal times are in a fixed order, because the limits of a
+// search keep only the first ones.
+func (r *Result) sortedEvents() []Match {
+	return slices.SortedFunc(maps.Values(r.events), func(a, b Match) int {
+		return cmp.Or(newestFirst(a, b), a.Source.Compare(b.Source), cmp.Compare(a.Line, b.Line))
+	})
+}
+
 // maxPeerEvents limits the events in an answer. The requesting node rejects one with more.
 const maxPeerEvents = 2 * maxSources
 
@@ -129,7 +137,7 @@ func (r *Result) peerEvents() []Match {
 		}
 	}
 
-	events = append(events, slices.SortedFunc(maps.Values(r.events), newestFirst)...)
+	events = append(events, r.sortedEvents()...)
 	return events[:min(len(events), maxPeerEvents)]
 }
 
