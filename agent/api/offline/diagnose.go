@@ -2,7 +2,6 @@ package offline
 
 import (
 	"context"
-	"encoding/json"
 	"net/netip"
 	"os"
 	"slices"
@@ -10,6 +9,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/lib/resolve"
 	"github.com/mxshield/mxshield/agent/ops/diagnose"
 	"github.com/mxshield/mxshield/bpf"
@@ -59,17 +59,10 @@ func (a *Agent) localIdentity() (identity diagnose.Site) {
 		}
 	}
 
-	if a.state == nil {
-		return identity
-	}
-	var mxAddrs map[string][]netip.Addr // MX addresses of the local domains, as saved by the agent
-	saved, err := a.state.ComponentState("own_mx")
-	if err != nil || json.Unmarshal(saved, &mxAddrs) != nil {
-		return identity
-	}
-	for domain, addrs := range mxAddrs {
-		identity.Domains = append(identity.Domains, domain)
-		identity.Addrs = append(identity.Addrs, addrs...)
+	if a.state != nil {
+		domains, mxAddrs := allowlist.SavedDomainsAndAddrs(a.state, identity.Hosts...)
+		identity.Domains = domains
+		identity.Addrs = append(identity.Addrs, mxAddrs...)
 	}
 	return identity
 }

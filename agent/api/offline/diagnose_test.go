@@ -37,3 +37,21 @@ func TestAskRecognizesRejectionOfLocalMX(t *testing.T) {
 		t.Errorf("Ask about the local MX = %q, want elsewhere", got.Result)
 	}
 }
+
+// The state file lists 203.0.113.6 as the MX of a filtering service, which also serves other sites.
+func TestAskDoesNotTakeProviderForOwnServer(t *testing.T) {
+	agent := openAgent(t, newStateDir(t))
+
+	for addr, want := range map[string]control.AskResult{
+		"203.0.113.5": control.ResultOwn,
+		"203.0.113.6": control.ResultFree,
+	} {
+		got, err := agent.Ask(t.Context(), addr)
+		if err != nil {
+			t.Fatalf("Ask(%s): %v", addr, err)
+		}
+		if got.Result != want {
+			t.Errorf("Ask(%s) = %q, want %q", addr, got.Result, want)
+		}
+	}
+}

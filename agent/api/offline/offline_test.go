@@ -60,10 +60,13 @@ func newStateDir(t *testing.T, entries ...block.Entry) (dir string) {
 	}
 
 	const evidence = `{"words": "10 unknown recipients", "reason": "unknown-recipient 10x"}`
+	const mxNames = `{"by_domain": {"ours.example": {
+		"203.0.113.5": ["mx.ours.example"], "203.0.113.6": ["mx.filter.example"]}}}`
 	batch := store.Batch{
 		Entries: table.Drain(),
 		Extra: map[string][]byte{
-			"own_mx":             []byte(`{"ours.example": ["203.0.113.5"]}`),
+			"own_mx":             []byte(`{"ours.example": ["203.0.113.5", "203.0.113.6"]}`),
+			"own_mx_names":       []byte(mxNames),
 			store.MTARejectsKey:  []byte(`{"lists": {"mta.example.net": {}}}`),
 			store.QueryCountsKey: []byte(`{"named.example.net": {"used": [1, 0]}}`),
 		},
