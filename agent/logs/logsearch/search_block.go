@@ -110,6 +110,7 @@ func (s *search) addRejection(m Match, progress *maillog.Progress, line []byte) 
 		matches = s.matchesReply(line)
 	case matches:
 		m.isOtherMailbox = otherMailbox
+		m.IsAtConnect = progress.IsAtConnect
 	case progress.IsAtConnect || progress.OmitsSender:
 		matches = s.isServer(m.Source)
 		m.IsAtConnect = progress.IsAtConnect

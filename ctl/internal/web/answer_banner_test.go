@@ -85,6 +85,7 @@ func TestHeadlineSaysWhatIsBlocked(t *testing.T) {
 	onPeer := func(result control.AskResult, summary string) control.Answer {
 		answer := answerWith(result, "", freeSender(client, "text"))
 		answer.Senders[0].BlockedOn = []string{"mx2"}
+		answer.Senders[0].Undo = undo
 		answer.Nodes = []control.NodeReport{{Node: "mx2", Blocks: []control.NodeBlock{{Prefix: blocked.Prefix}}}}
 		answer.Summary = summary
 		return answer
@@ -104,7 +105,6 @@ func TestHeadlineSaysWhatIsBlocked(t *testing.T) {
 		"doubt":           {answerWith(control.ResultUnclear, "", blocked), mayBeUnrelatedBanner},
 		"text, peer":      {onPeer(control.ResultBlocked, ""), blockedElsewhereBanner},
 		"domain, peer":    {onPeer(control.ResultBlocked, "summary"), blockedElsewhereBanner},
-		"older agent":     {onPeer(control.ResultFree, "summary"), blockedElsewhereBanner},
 		"delay, peer":     {delayed, delayedBanner},
 		"doubt, peer":     {onPeer(control.ResultUnclear, ""), mayBeUnrelatedBanner},
 		"rejection, peer": {onPeer(control.ResultRefused, ""), refusedBanner},

@@ -16,6 +16,9 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
+// undo is the command that the agent names for a block that concerns the lookup.
+const undo = "mxshieldctl unblock ADDRESS"
+
 // freeSender returns a sender that is not blocked. known is how the agent has found it.
 func freeSender(prefix, known string) control.AskSender {
 	p, _ := block.ParsePrefix(prefix)
@@ -27,6 +30,9 @@ func senderWith(prefix, known string, decision block.Decision) control.AskSender
 	sender := freeSender(prefix, known)
 	sender.Blocked = decision.Drop
 	sender.Why.Decision = decision
+	if sender.Blocked {
+		sender.Undo = undo
+	}
 	return sender
 }
 
@@ -71,6 +77,7 @@ func TestFormsFollowRoleAndSubject(t *testing.T) {
 
 	onPeer := answerWith(free, network, freeSender(network, "address"), freeSender(client, "address"))
 	onPeer.Senders[1].BlockedOn = []string{"mx2"}
+	onPeer.Senders[1].Undo = undo
 	onPeer.Nodes = []control.NodeReport{{Node: "mx2", Blocks: []control.NodeBlock{{Prefix: onPeer.Senders[1].Prefix}}}}
 
 	for name, tt := range map[string]struct {
@@ -222,6 +229,7 @@ func TestBlankNameIsRejected(t *testing.T) {
 func TestUnblockFormCoversIPv6ClientThatPeerBlocks(t *testing.T) {
 	sender := freeSender("2001:db8:1:2::77", "address")
 	sender.BlockedOn = []string{"mx2"}
+	sender.Undo = undo
 	answer := answerWith(control.ResultBlocked, "2001:db8:1:2::77", sender)
 	onPeer := control.NodeBlock{Prefix: sender.Prefix, Network: phonePrefix}
 	answer.Nodes = []control.NodeReport{{Node: "mx2", Blocks: []control.NodeBlock{onPeer}}}

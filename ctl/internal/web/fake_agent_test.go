@@ -212,6 +212,7 @@ func (a *fakeAgent) Ask(_ context.Context, text string) (control.Answer, error) 
 			answer.Words = "It was unblocked. " + control.RetryNotice
 		}
 		if sender.Blocked {
+			sender.Undo = undo
 			answer.Result = control.ResultBlocked
 			answer.Words = why.Words
 		}
