@@ -78,6 +78,8 @@ func TestFormsFollowRoleAndSubject(t *testing.T) {
 	onPeer := answerWith(free, network, freeSender(network, "address"), freeSender(client, "address"))
 	onPeer.Senders[1].BlockedOn = []string{"mx2"}
 	onPeer.Senders[1].Undo = undo
+	unrelated := senderWith(client, "text", dropped)
+	unrelated.Undo = ""
 	onPeer.Nodes = []control.NodeReport{{Node: "mx2", Blocks: []control.NodeBlock{{Prefix: onPeer.Senders[1].Prefix}}}}
 
 	for name, tt := range map[string]struct {
@@ -163,7 +165,7 @@ func TestFormsFollowRoleAndSubject(t *testing.T) {
 			admin:    []string{"Unblock " + client + "+", "Unblock " + other + "+"},
 		},
 		"text with a block that may be unrelated": {
-			answer: answerWith(control.ResultUnclear, "", senderWith(client, "text", dropped)),
+			answer: answerWith(control.ResultUnclear, "", unrelated),
 		},
 	} {
 		for role, want := range map[string][]string{roleHelpdesk: tt.helpdesk, roleAdmin: tt.admin} {
