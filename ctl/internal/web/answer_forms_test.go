@@ -75,7 +75,7 @@ func TestFormsFollowRoleAndSubject(t *testing.T) {
 	dropped := block.Decision{Drop: true, Rule: block.RuleBlock}
 	permanent := block.Decision{Rule: block.RuleManualAllow, By: &block.Entry{Kind: block.Allow}}
 
-	onPeer := answerWith(free, network, freeSender(network, "address"), freeSender(client, "address"))
+	onPeer := answerWith(control.ResultBlocked, network, freeSender(network, "address"), freeSender(client, "address"))
 	onPeer.Senders[1].BlockedOn = []string{"mx2"}
 	onPeer.Senders[1].Undo = undo
 	unrelated := senderWith(client, "text", dropped)
