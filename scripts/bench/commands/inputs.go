@@ -21,6 +21,14 @@ const (
 	lookupUser = "user1@example.org"
 )
 
+// These tickets are about the log of writeOrdinaryMail. It has some mail from firm7.example and from the two users, but
+// none from the other senders.
+const (
+	ticketWithOneMailbox    = "Mail from joe@absent.example does not arrive."
+	ticketWithFiveMailboxes = "Mail from joe@absent.example, kim@partner.example and news@firm7.example " +
+		"does not arrive for user2@example.org and user3@example.org."
+)
+
 // bot returns the address of the attacker with the given number. Of the first attackers, four in five use IPv4.
 func bot(n int) netip.Addr {
 	const ipv4Count = 1 << 16 // all of 198.18.0.0/16

@@ -51,7 +51,10 @@ func runJob(ctx context.Context, j job) (measurements []measurement, err error) 
 	// Each list of steps has a new host.
 	hosts := [][]func(*site, context.Context) error{
 		{(*site).importBlocks},
-		{(*site).searchLogs, (*site).detectBots, (*site).listBlocks, (*site).useStoppedAgent, (*site).unblockAll},
+		{
+			(*site).searchLogs, (*site).lookUpTickets, (*site).detectBots, (*site).listBlocks, (*site).useStoppedAgent,
+			(*site).unblockAll,
+		},
 	}
 	topology, err := l.Cluster(len(hosts))
 	if err != nil {
@@ -127,6 +130,28 @@ func (s *site) searchLogs(ctx context.Context) error {
 		}
 		return fmt.Sprint(output.Answer.Result, " ", output.Answer.Passed.Source), err
 	})
+}
+
+// lookUpTickets looks up a ticket with one mailbox, and one with five. The second should take at most twice the CPU
+// time of the first. Their results are not compared, because releases differ in the mailboxes that they look up.
+func (s *site) lookUpTickets(ctx context.Context) error {
+	for _, ticket := range []struct{ name, text string }{
+		{"one mailbox", ticketWithOneMailbox},
+		{"five mailboxes", ticketWithFiveMailboxes},
+	} {
+		err := s.measure(ctx, "`why TICKET`, "+ticket.name, func() (string, error) {
+			var output struct{ Answer control.Answer }
+			err := s.decode(&output, "why", ticket.text)
+			if output.Answer.Logs == nil {
+				return "", errors.Join(err, errors.New("the logs were not searched"))
+			}
+			return "", err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // detectBots has the agent block all attackers, and measures that for the first tenth.
