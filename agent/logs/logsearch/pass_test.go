@@ -15,6 +15,7 @@ import (
 	"github.com/mxshield/mxshield/agent/logs/journal"
 	"github.com/mxshield/mxshield/agent/logs/logtest"
 	"github.com/mxshield/mxshield/agent/logs/stream"
+	"github.com/mxshield/mxshield/agent/logs/tail"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 	"github.com/mxshield/mxshield/scripts/seeds"
 )
@@ -75,6 +76,12 @@ func asDockerRecords(log string) string {
 	return records.String()
 }
 
+// withTimestamps returns an input for the same file that recognizes the lines in a container's records.
+func withTimestamps(inputs []stream.Input) []stream.Input {
+	opts := tail.FileOptions{ParseTimestamp: maillog.New(maillog.Options{}).Timestamp}
+	return []stream.Input{tail.NewFile(logPath(inputs), opts)}
+}
+
 // writeRotatedInput cuts a log into up to five files at random lines, so that messages span several blocks. The oldest
 // file may be compressed, and a damaged one may precede it.
 func writeRotatedInput(t *testing.T, log string, random *rand.Rand) []stream.Input {
@@ -111,7 +118,7 @@ func writeRotatedInput(t *testing.T, log string, random *rand.Rand) []stream.Inp
 	if random.IntN(4) == 0 {
 		writeOlder(".bz2", "BZh91AY")
 	}
-	return inputs
+	return withTimestamps(inputs)
 }
 
 func TestSharedPassKeepsResultsOnGeneratedLogs(t *testing.T) {
@@ -173,7 +180,10 @@ func TestSharedPassKeepsResultsInBusyDomain(t *testing.T) {
 // Only the start of a container's block is decoded if the block is irrelevant.
 func TestOtherQueryDoesNotChangeSampleOfServers(t *testing.T) {
 	log := stamp(strings.Repeat("supervisor[1]: still running\n", 1000)+postfixRemote, 1)
-	inputs := writeLogInput(t, asDockerRecords(log))
+	inputs := withTimestamps(writeLogInput(t, asDockerRecords(log)))
+	if Search(t.Context(), inputs, kimQuery()).Accepted == nil {
+		t.Fatal("the message in the container's log was not found")
+	}
 	checkSharedPass(t, "container log", inputs, []Query{kimQuery(), {Domain: "absent.example"}})
 }
 

@@ -352,7 +352,8 @@ func TestOnlyOwnAcceptedMailEndsSearchEarly(t *testing.T) {
 		"mail of a colleague":           {found: Result{Others: accepted}, continues: true},
 	} {
 		s := search{result: tt.found}
-		if got := s.continuesAfter(&reread.Block{HasNewerRest: tt.hasNewerRest}, searchTimeoutAfterMatch); got != tt.continues {
+		got := s.continuesAfter(&reread.Block{HasNewerRest: tt.hasNewerRest}, searchTimeoutAfterMatch)
+		if got != tt.continues {
 			t.Errorf("%s: the search continues = %t, want %t", name, got, tt.continues)
 		}
 	}
