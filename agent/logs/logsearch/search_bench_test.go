@@ -8,7 +8,6 @@ import (
 	"net/netip"
 	"os"
 	"runtime/debug"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -86,7 +85,8 @@ func cpuTimeOf(f func()) time.Duration {
 }
 
 // BenchmarkTicket compares the CPU time of a search for five mailboxes with that for the first of them. The logs have
-// 600 MB, or 20 MB with -short.
+// 600 MB, or 20 MB with -short. The mailboxes are those of other sites, because the logs are searched for at most one
+// user in a ticket.
 func BenchmarkTicket(b *testing.B) {
 	size := 600e6
 	if testing.Short() {
@@ -100,43 +100,21 @@ func BenchmarkTicket(b *testing.B) {
 		foreignQuery("kim@rare-partner.example"),
 		foreignQuery("info@northwind-traders.example"),
 	}
-	users := []Query{userQuery("user7"), userQuery("user8")}
-	// These users have sent no mail, so the search for them does not end early.
-	readers := []Query{userQuery("reader"), userQuery("nobody")}
-	readersOnly := slices.Clone(readers)
-	for i := range readersOnly {
-		readersOnly[i].OmitsOthers = true
-	}
-
-	tickets := []struct {
-		name    string
-		queries []Query
-	}{
-		{"foreign", foreign},
-		{"foreign-and-users", slices.Concat(foreign[:3], users)},
-		{"foreign-and-readers", slices.Concat(foreign[:3], readers)},
-		{"foreign-and-readers-omitting-others", slices.Concat(foreign[:3], readersOnly)},
-		{"readers-and-foreign", slices.Concat(readers, foreign[:3])},
-	}
 
 	for _, site := range []struct {
 		name  string
 		mta   maillog.MTA
-		hosts int
 		write func(testing.TB, string) []stream.Input
 	}{
-		{"postfix", maillog.Postfix, 1000, writeLogInput},
-		{"postfix-webmail", maillog.Postfix, 2, writeLogInput},
-		{"postfix-gzip", maillog.Postfix, 1000, writeCompressedInput},
-		{"exim", maillog.Exim, 1000, writeLogInput},
+		{"postfix", maillog.Postfix, writeLogInput},
+		{"postfix-gzip", maillog.Postfix, writeCompressedInput},
+		{"exim", maillog.Exim, writeLogInput},
 	} {
 		b.Run(fmt.Sprint("site=", site.name), func(b *testing.B) {
-			inputs := site.write(b, ticketLog(site.mta, int(size), site.hosts, "seldom.example", "rare-partner.example"))
+			inputs := site.write(b, ticketLog(site.mta, int(size), 1000, "seldom.example", "rare-partner.example"))
 			debug.FreeOSMemory() // or collecting the text would count as a part of the search
 
-			for _, ticket := range tickets {
-				b.Run(fmt.Sprint("ticket=", ticket.name), func(b *testing.B) { benchmarkTicket(b, inputs, ticket.queries) })
-			}
+			benchmarkTicket(b, inputs, foreign)
 		})
 	}
 }
