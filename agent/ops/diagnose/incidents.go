@@ -187,16 +187,14 @@ func (a *AccountState) headline(hasBlock bool) string {
 
 // DescribeMissingLocks says on which nodes a compromised account is not locked, and which nodes could not be checked.
 func (a *AccountState) DescribeMissingLocks() string {
-	var sentences []string
+	var notLocked, silent string
 	if len(a.notLockedOn) > 0 {
-		sentences = append(sentences, "It is not locked"+a.place(a.notLockedOn...)+", as far as mxshield knows.")
+		notLocked = "It is not locked" + a.place(a.notLockedOn...) + ", as far as mxshield knows."
 	}
-
-	const unchecked = "Incidents and locks%s could not be checked (%s)."
 	if len(a.silent) > 0 {
-		sentences = append(sentences, fmt.Sprintf(unchecked, a.place(a.silent...), "no valid response"))
+		silent = "Incidents and locks" + a.place(a.silent...) + " could not be checked (no valid response)."
 	}
-	return joinSentences(sentences...)
+	return joinSentences(notLocked, silent)
 }
 
 // place returns a phrase such as " on mx1, mx2", or "" if there is only one node.

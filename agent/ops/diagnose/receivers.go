@@ -76,3 +76,10 @@ func (inq *inquiry) addrsOf(host pasted.Host) []netip.Addr {
 	}
 	return inq.lookupAddrs(host.Name)
 }
+
+// leaveOutOwnRecipients removes recipients from the users that are looked up, because logins do not affect a delivery.
+func (inq *inquiry) leaveOutOwnRecipients(recipients []string) {
+	inq.text.mailboxes = slices.DeleteFunc(inq.text.mailboxes, func(id pasted.Identity) bool {
+		return inq.isUser(id) && slices.Contains(recipients, id.Mailbox)
+	})
+}

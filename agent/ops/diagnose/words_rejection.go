@@ -25,7 +25,7 @@ func (w *wording) describeOwnRejection() {
 		w.Shorten(control.WithReason(start, brief)+".", control.ReasonDetails(brief, reason)...)
 	}
 
-	if len(w.servers) > 0 && w.doubtfulServer() == nil {
+	if len(w.servers) > 0 && len(w.doubtful) == 0 {
 		w.Add("blocks", "None of the sending servers is blocked by mxshield.")
 	}
 }
