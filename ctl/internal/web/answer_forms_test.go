@@ -80,6 +80,8 @@ func TestFormsFollowRoleAndSubject(t *testing.T) {
 	onPeer.Senders[1].Undo = undo
 	unrelated := senderWith(client, "text", dropped)
 	unrelated.Undo = ""
+	forger := senderWith(client, "mail_from", dropped)
+	forger.Undo = ""
 	onPeer.Nodes = []control.NodeReport{{Node: "mx2", Blocks: []control.NodeBlock{{Prefix: onPeer.Senders[1].Prefix}}}}
 
 	for name, tt := range map[string]struct {
@@ -157,7 +159,7 @@ func TestFormsFollowRoleAndSubject(t *testing.T) {
 			admin:  []string{"Block " + client},
 		},
 		"blocked forger": {
-			answer: answerWith(free, "example.net", senderWith(client, "mail_from", dropped)),
+			answer: answerWith(free, "example.net", forger),
 		},
 		"text with two blocked addresses": {
 			answer:   answerWith(blocked, "", senderWith(client, "text", dropped), senderWith(other, "text", dropped)),
