@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/lib/resolve"
 	"github.com/mxshield/mxshield/agent/ops/diagnose"
 	"github.com/mxshield/mxshield/agent/ops/diagnose/pasted"
@@ -31,8 +32,11 @@ func (h *PublicHandler) ReadMessage(text string) (control.MessageAnswer, error) 
 	}
 
 	bounce := pasted.Parse(text)
+
+	// The site has only what is public in the DNS, so that the verdict confirms no other name or address of a node.
 	var site mailSite
-	site.domains, site.addrs = h.opts.MXs.DomainsAndAddrs()
+	nodes := allowlist.Nodes(nodeIdentities(h.opts.Explainer.opts.Node, h.opts.Cluster))
+	site.domains, site.addrs = h.opts.MXs.DomainsAndAddrs(nodes...)
 	site.hosts = h.opts.MXs.Hosts()
 
 	// A link to this page identifies the block. The sender's domain is only needed to check its SPF record.

@@ -207,3 +207,18 @@ func TestSendersInFindsEveryIntactLink(t *testing.T) {
 
 	wantEqual(t, "senders without a page", len(agenttest.New(t).BlockedSenderPage.SendersIn(link)), 0)
 }
+
+// The MX of a hosting company is often in none of the domains for which it receives mail.
+func TestReadMessageKnowsMXWithNameOfNode(t *testing.T) {
+	t.Parallel()
+	dns, resolver, _ := resolvetest.Serve(t)
+	agent := newPageAgent(t, agenttest.Resolver(resolver), agenttest.Config(func(c *config.Config) {
+		c.OwnDomains = []string{"customer.example"}
+	}))
+	dns.Set("customer.example.", "MX", "10 "+agent.Node+".")
+	dns.Set(agent.Node+".", "A", "203.0.113.5")
+	agent.OwnMXs.Refresh(t.Context())
+
+	got := readMessage(t, agent, "Remote Server at 203.0.113.5 returned '550 5.7.1 Access denied'")
+	wantEqual(t, "verdict", got.Verdict, control.VerdictReply)
+}

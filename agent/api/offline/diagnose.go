@@ -60,7 +60,8 @@ func (a *Agent) localIdentity() (identity diagnose.Site) {
 	}
 
 	if a.state != nil {
-		domains, mxAddrs := allowlist.SavedDomainsAndAddrs(a.state, identity.Hosts...)
+		nodes := allowlist.Nodes(identity.Hosts, identity.Addrs)
+		domains, mxAddrs := allowlist.SavedDomainsAndAddrs(a.state, nodes...)
 		identity.Domains = domains
 		identity.Addrs = append(identity.Addrs, mxAddrs...)
 	}

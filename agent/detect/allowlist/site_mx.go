@@ -17,8 +17,8 @@ import (
 // automatic blocks. But the MX of a provider also serves other sites, so it does not show that a domain or a rejection
 // is this site's.
 //
-// Behind NAT, no interface has the public address, so the name of an MX decides. It belongs to this site if it is in a
-// local domain, or is the name of a node or of this host's mail server.
+// An MX belongs to this site if a node has its address. Behind NAT, no interface has that, so its name also counts: it
+// may be in a local domain, or be the name of a node or of this host's mail server.
 
 const ownMXNamesKey = "own_mx_names" // key of mxNames in the state file
 
@@ -90,8 +90,17 @@ func (a mxAnswer) namesOf(addr netip.Addr) (names []string) {
 	return slices.Compact(names)
 }
 
+// Nodes joins the names and addresses of nodes into one list for DomainsAndAddrs.
+func Nodes(names []string, addrs []netip.Addr) []string {
+	nodes := slices.Clone(names)
+	for _, a := range addrs {
+		nodes = append(nodes, a.String())
+	}
+	return nodes
+}
+
 // DomainsAndAddrs returns the local domains, and the addresses of those of their MX hosts that belong to this site.
-// nodes has the names of the cluster's nodes, if the caller knows them.
+// nodes has the names and IP addresses of the cluster's nodes, if the caller knows them.
 func (o *OwnMXs) DomainsAndAddrs(nodes ...string) (domains []string, addrs []netip.Addr) {
 	if o == nil {
 		return nil, nil
@@ -137,7 +146,8 @@ func siteDomainsAndAddrs(
 
 	for domain, list := range addrsByDomain {
 		for _, a := range list {
-			if hosts := names.ByDomain[domain][a]; len(hosts) == 0 || slices.ContainsFunc(hosts, isOwn) {
+			hosts := names.ByDomain[domain][a]
+			if len(hosts) == 0 || slices.ContainsFunc(hosts, isOwn) || slices.Contains(nodes, a.String()) {
 				addrs = append(addrs, a)
 			}
 		}

@@ -27,7 +27,7 @@ func checkSiteAddrs(t *testing.T, when string, mxs *OwnMXs, want string, nodes .
 	}
 }
 
-// No interface has the address of the MX, as behind NAT.
+// Unless it is among the nodes, no interface has the address of the MX, as behind NAT.
 func TestNameDecidesWhetherMXBelongsToSite(t *testing.T) {
 	hostName, err := os.Hostname()
 	must(t, err)
@@ -46,6 +46,7 @@ func TestNameDecidesWhetherMXBelongsToSite(t *testing.T) {
 		{name: "HELO name", mx: "mx.hoster.example", helo: "MX.hoster.example", isOwn: true},
 		{name: "filter of the hosting company", mx: "mx.hoster.example", helo: "vps7.hoster.example"},
 		{name: "peer", mx: "mx2.hoster.example", nodes: []string{"mx2.hoster.example"}, isOwn: true},
+		{name: "address of a node", mx: "mx.hoster.example", nodes: []string{"srv1", "45.9.50.25"}, isOwn: true},
 		{name: "provider with a peer's short name", mx: "mx2.filter.example", nodes: []string{"mx2"}},
 	} {
 		f := newFixture(t, "customer.example. MX 10 "+tt.mx+".", strings.ToLower(tt.mx)+". A 45.9.50.25")
