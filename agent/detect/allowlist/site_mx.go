@@ -18,7 +18,8 @@ import (
 // is this site's.
 //
 // An MX belongs to this site if a node has its address. Behind NAT, no interface has that, so its name also counts: it
-// may be in a local domain, or be the name of a node or of this host's mail server.
+// may be in a local domain, or be the name of a node or of this host's mail server. If a domain has such an MX, as
+// mx1.hoster.example, its other MX hosts in hoster.example belong to this site too.
 
 const ownMXNamesKey = "own_mx_names" // key of mxNames in the state file
 
@@ -145,15 +146,40 @@ func siteDomainsAndAddrs(
 	}
 
 	for domain, list := range addrsByDomain {
+		hostsOf := names.ByDomain[domain]
+		var ownHosts []string
 		for _, a := range list {
-			hosts := names.ByDomain[domain][a]
-			if len(hosts) == 0 || slices.ContainsFunc(hosts, isOwn) || slices.Contains(nodes, a.String()) {
+			if len(hostsOf[a]) == 0 || slices.ContainsFunc(hostsOf[a], isOwn) || slices.Contains(nodes, a.String()) {
+				addrs = append(addrs, a)
+				ownHosts = append(ownHosts, hostsOf[a]...)
+			}
+		}
+
+		// A peer often has a short name, and a private address for the cluster.
+		for _, a := range list {
+			if shareParentDomain(hostsOf[a], ownHosts) {
 				addrs = append(addrs, a)
 			}
 		}
 	}
 	slices.SortFunc(addrs, netip.Addr.Compare)
 	return domains, slices.Compact(addrs)
+}
+
+// shareParentDomain reports whether a host name in a and one in b differ only in their first label. A top-level domain
+// does not count as a parent.
+func shareParentDomain(a, b []string) bool {
+	for _, name := range a {
+		_, parent, _ := strings.Cut(name, ".")
+		hasSameParent := func(other string) bool {
+			_, otherParent, _ := strings.Cut(other, ".")
+			return otherParent == parent
+		}
+		if strings.Contains(parent, ".") && slices.ContainsFunc(b, hasSameParent) {
+			return true
+		}
+	}
+	return false
 }
 
 // isInDomains reports whether a host name is one of the sorted domains, or is below one.

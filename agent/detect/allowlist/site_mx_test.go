@@ -65,6 +65,29 @@ func TestNameDecidesWhetherMXBelongsToSite(t *testing.T) {
 	}
 }
 
+func TestSecondMXInSameParentDomainBelongsToSite(t *testing.T) {
+	for _, tt := range []struct {
+		name, first, second, node string
+		want                      string
+	}{
+		{"name of a node", "mx1.hoster.example", "mx2.hoster.example", "mx1.hoster.example", "[45.9.50.25 45.9.50.26]"},
+		{"address of a node", "mx1.hoster.example", "mx2.hoster.example", "45.9.50.25", "[45.9.50.25 45.9.50.26]"},
+		{"backup service", "mx1.hoster.example", "mx2.backup.example", "mx1.hoster.example", "[45.9.50.25]"},
+		{"top-level domain", "hoster.example", "backup.example", "hoster.example", "[45.9.50.25]"},
+		{"only a provider", "mx1.hoster.example", "mx2.hoster.example", "vps7.hoster.example", "[]"},
+	} {
+		f := newFixture(t,
+			"customer.example. MX 10 "+tt.first+".",
+			"customer.example. MX 20 "+tt.second+".",
+			tt.first+". A 45.9.50.25",
+			tt.second+". A 45.9.50.26",
+		)
+		mxs := f.newSiteMXs("", "customer.example")
+		mxs.Refresh(t.Context())
+		checkSiteAddrs(t, tt.name, mxs, tt.want, tt.node)
+	}
+}
+
 func TestProviderIsKnownAfterRestartAndFailedLookup(t *testing.T) {
 	f := newFixture(t,
 		"ours.example. MX 10 mx.ours.example.",
