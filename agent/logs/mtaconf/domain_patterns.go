@@ -12,9 +12,6 @@ import (
 // anyDomain is the pattern for a list that matches every domain, or may do so.
 const anyDomain = "."
 
-// maxPatternLen limits the memory that a compiled pattern needs.
-const maxPatternLen = 2000
-
 // domainPatterns returns the patterns in the domain lists of the running mail server.
 func domainPatterns(ctx context.Context, o *DiscoverOptions) (patterns []*regexp.Regexp) {
 	var texts []string
@@ -33,80 +30,6 @@ func domainPatterns(ctx context.Context, o *DiscoverOptions) (patterns []*regexp
 		}
 	}
 	return patterns
-}
-
-// postfixDomainPatterns returns the patterns in Postfix's domain lists. It gets all files from readFile.
-func postfixDomainPatterns(
-	ctx context.Context, o *DiscoverOptions, readFile func(path string) ([]byte, error),
-) (patterns []string) {
-	value, err := o.postfixValues(ctx, domainParams...)
-	if err != nil && !IsNotInstalled(err) {
-		return []string{anyDomain}
-	}
-
-	opened := 0
-	for _, item := range splitList(value) {
-		tableType, path, _ := strings.Cut(strings.TrimPrefix(item, "proxy:"), ":")
-		switch tableType {
-		case "static":
-			return []string{anyDomain}
-		case "regexp", "pcre":
-			opened++
-			text, err := readFile(path)
-			patterns = append(patterns, regexpTablePatterns(string(text))...)
-			if err != nil || opened > maxSnapshotTables || len(patterns) > maxDomains {
-				return []string{anyDomain}
-			}
-		}
-	}
-	return patterns
-}
-
-// regexpTablePatterns returns the patterns of a Postfix table (see regexp_table(5)). The pattern of an if block stands
-// for the lines in it, unless it is negated.
-//
-//	/^example\.(com|org)$/  OK
-//	if /@example\.org$/
-//	/^(.*)$/                anna
-//	endif
-func regexpTablePatterns(text string) (patterns []string) {
-	depth := 0 // of the blocks whose lines are skipped
-	for _, line := range logicalLines(text) {
-		rule, isBlock := strings.CutPrefix(line, "if")
-		rule = strings.TrimSpace(rule)
-		isNegated := strings.HasPrefix(rule, "!")
-
-		switch {
-		case line == "endif":
-			depth = max(0, depth-1)
-		case depth > 0:
-			if isBlock {
-				depth++
-			}
-		case rule == "", isNegated && isBlock:
-		case isNegated:
-			patterns = append(patterns, anyDomain)
-		default:
-			patterns = append(patterns, delimitedPattern(rule))
-			if isBlock {
-				depth++
-			}
-		}
-	}
-	return patterns
-}
-
-// delimitedPattern returns the text between the first character of a rule and its next unescaped occurrence.
-func delimitedPattern(rule string) string {
-	for i := 1; i < min(len(rule), maxPatternLen); i++ {
-		switch rule[i] {
-		case rule[0]:
-			return rule[1:i]
-		case '\\':
-			i++
-		}
-	}
-	return anyDomain
 }
 
 // otherServersPatterns returns the patterns among the local domains of Exim, OpenSMTPD and Sendmail.

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -119,4 +120,17 @@ func parseInterfaceAddrs(list []net.Addr, err error) ([]netip.Addr, error) {
 		}
 	}
 	return addrs, err
+}
+
+// portNames maps the mail service names in /etc/services to their ports.
+var portNames = map[string]uint16{"smtp": 25, "submission": 587, "smtps": 465, "submissions": 465, "urd": 465}
+
+// servicePort returns the port of an inet service, whose name has the form [ADDRESS:]PORT.
+func servicePort(service string) (port uint16, ok bool) {
+	name := service[strings.LastIndex(service, ":")+1:]
+	if p, err := strconv.ParseUint(name, 10, 16); err == nil {
+		return uint16(p), true
+	}
+	port, ok = portNames[name]
+	return port, ok
 }

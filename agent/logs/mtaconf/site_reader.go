@@ -69,14 +69,6 @@ func (r *siteReader) optionalLines(path string) iter.Seq[siteLine] {
 	return lines
 }
 
-// firstWords returns the first word of each of the optionalLines.
-func (r *siteReader) firstWords(path string) (words []string) {
-	for line := range r.optionalLines(path) {
-		words = append(words, line.firstWord())
-	}
-	return words
-}
-
 // readLines returns the lines of a file, or of all files in a directory, without comments and empty lines. After an
 // error, there are no lines, because the missing ones could exclude a part of the others.
 func (r *siteReader) readLines(path string) (iter.Seq[siteLine], error) {

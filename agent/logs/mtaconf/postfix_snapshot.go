@@ -317,12 +317,6 @@ func (e *expander) macroValue(macro string) string {
 	return alternative
 }
 
-// cutName splits text after a leading parameter name.
-func cutName(text string) (name, rest string) {
-	rest = strings.TrimLeft(text, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_")
-	return text[:len(text)-len(rest)], rest
-}
-
 // cutBracketed splits text that starts with "{" or "(" at the matching bracket, or at its end if there is none. For
 // "{a{b}}c", it returns "a{b}" and "c". ok is false if text starts with another character.
 func cutBracketed(text string) (inner, rest string, ok bool) {

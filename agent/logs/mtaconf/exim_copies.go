@@ -1,27 +1,10 @@
 package mtaconf
 
 import (
-	"context"
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
-
-// senderBCCAddresses returns the addresses to which Postfix copies the mail from any sender in a domain. A bot can use
-// such a sender address.
-func senderBCCAddresses(ctx context.Context, o *DiscoverOptions) (addresses []string) {
-	if o.Container != nil {
-		return nil
-	}
-
-	const param = "sender_bcc_maps"
-	_ = eachPostfixInstance(ctx, o, []string{param}, func(p *postfixSettings) { // an instance that fails is omitted
-		for _, table := range p.allValues(param) {
-			addresses = append(addresses, domainBCCs(table, readTable)...)
-		}
-	})
-	return addresses[:min(len(addresses), maxDomains)]
-}
 
 // eximCopies returns the routers in Exim's config that copy a message whether or not its recipient exists.
 func eximCopies(o *DiscoverOptions) (copies maillog.EximCopies) {
