@@ -110,3 +110,8 @@ func sameFile(a, b string) bool {
 	infoB, err := os.Stat(b)
 	return err == nil && os.SameFile(infoA, infoB)
 }
+
+func matchesAnyFile(pattern string) bool {
+	list, _ := filepath.Glob(pattern)
+	return len(list) > 0
+}

@@ -2,6 +2,7 @@ package discover
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -9,6 +10,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/lib/privsep"
 	"github.com/mxshield/mxshield/agent/logs/daemons"
@@ -169,7 +171,69 @@ func parseEximLogPath(value string) (logs []string) {
 	return logs
 }
 
-func matchesAnyFile(pattern string) bool {
-	list, _ := filepath.Glob(pattern)
-	return len(list) > 0
+// isStale reports whether the log is at a default path and has not been written for a long time. Its server may then
+// have switched to syslog. Exim's reject log is judged by its main log.
+func (l directLog) isStale() bool {
+	fi, err := os.Stat(cmp.Or(l.mainLog, l.path))
+	return l.setting == "" && err == nil && time.Since(fi.ModTime()) > staleAfter
+}
+
+// isOfRunningMTA reports whether Postfix or Exim has written the log recently. It may have been rotated since.
+func (l directLog) isOfRunningMTA() bool {
+	paths, _ := filepath.Glob(l.path + "*")
+	return l.daemon != daemons.Dovecot && slices.ContainsFunc(paths, func(path string) bool {
+		fi, err := os.Stat(path)
+		return err == nil && time.Since(fi.ModTime()) < staleAfter
+	})
+}
+
+// addDirectLog selects a log file that a mail server writes directly, without syslog.
+func (d *discoverer) addDirectLog(direct directLog) {
+	reason := "written directly by " + daemons.All[direct.daemon].Name
+	isEmpty := false // if a file at a default path is empty, the server's lines may be in another file
+	if direct.setting != "" {
+		reason += " (" + direct.setting + ")"
+	} else {
+		fi, err := os.Stat(direct.path)
+		isEmpty = err != nil || fi.Size() == 0
+	}
+
+	// Two mail servers may share one file.
+	if i := d.indexOfFile(direct.path); i >= 0 {
+		d.Inputs[i].Reason += ", and " + reason
+		d.Inputs[i].servers = append(d.Inputs[i].servers, direct.daemon)
+	} else {
+		d.Inputs = append(d.Inputs, Log{
+			File:         direct.path,
+			Reason:       reason,
+			servers:      []int{direct.daemon},
+			mayBeMissing: direct.mainLog != "",
+			isExclusive:  !direct.isCopiedToSyslog,
+		})
+	}
+	if d.fileByDaemon[direct.daemon] == "" && !isEmpty && !direct.isPartial {
+		d.fileByDaemon[direct.daemon] = direct.path
+	}
+}
+
+// resolveStaleLogs decides on the log files that have not been written for a long time. It selects such a file only if
+// its mail server has no other log.
+func (d *discoverer) resolveStaleLogs(inJournal journalState) {
+	for _, stale := range d.staleLogs {
+		name := daemons.All[stale.daemon].Name
+		chosen := d.fileByDaemon[stale.daemon]
+		switch {
+		case chosen != "" && !d.isStale(chosen):
+			d.skipDuplicate(stale.path, "not written recently; ", stale.daemon)
+		case chosen == "" && len(inJournal.units[stale.daemon]) > 0:
+			d.skipLog(stale.path, "not written recently; %s logs to the journal", name)
+		default:
+			d.addDirectLog(stale)
+		}
+	}
+}
+
+// isStale reports whether the file at path is one of d.staleLogs.
+func (d *discoverer) isStale(path string) bool {
+	return slices.ContainsFunc(d.staleLogs, func(l directLog) bool { return l.path == path })
 }
