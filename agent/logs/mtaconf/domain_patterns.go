@@ -15,10 +15,10 @@ const anyDomain = "."
 // domainPatterns returns the patterns in the domain lists of the running mail server.
 func domainPatterns(ctx context.Context, o *DiscoverOptions) (patterns []*regexp.Regexp) {
 	var texts []string
-	if o.Container != nil {
-		texts = o.Container.DomainPatterns
-	} else {
-		texts = append(postfixDomainPatterns(ctx, o, readTable), otherServersPatterns(ctx, o)...)
+	for _, s := range o.runningServers() {
+		if s.domainPatterns != nil {
+			texts = append(texts, s.domainPatterns(ctx, o)...)
+		}
 	}
 
 	for _, text := range texts {
@@ -32,13 +32,9 @@ func domainPatterns(ctx context.Context, o *DiscoverOptions) (patterns []*regexp
 	return patterns
 }
 
-// otherServersPatterns returns the patterns among the local domains of Exim, OpenSMTPD and Sendmail.
-func otherServersPatterns(ctx context.Context, o *DiscoverOptions) (patterns []string) {
-	exim := eximListReader{opts: o}
-	eximNames, _ := exim.domains(ctx, "+local_domains")
-	openSMTPDNames, _ := openSMTPDDomains(o)
-
-	for _, name := range append(eximNames, openSMTPDNames...) {
+// wildcardPatterns returns the patterns among the local domains of Exim or OpenSMTPD.
+func wildcardPatterns(names []string) (patterns []string) {
+	for _, name := range names {
 		name = strings.ReplaceAll(name, `\N`, "") // it protects a text from Exim's string expansion
 		switch {
 		case strings.HasPrefix(name, "^"):
@@ -48,10 +44,6 @@ func otherServersPatterns(ctx context.Context, o *DiscoverOptions) (patterns []s
 		case strings.HasPrefix(name, "@mx_"): // the owner of any domain can name this host as its MX
 			patterns = append(patterns, anyDomain)
 		}
-	}
-
-	if len(newSendmailReader(o).arguments("Kbestmx ")) > 0 { // FEATURE(bestmx_is_local) is like Exim's @mx_primary
-		patterns = append(patterns, anyDomain)
 	}
 	return patterns
 }

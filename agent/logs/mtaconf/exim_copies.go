@@ -1,17 +1,15 @@
 package mtaconf
 
 import (
+	"context"
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
-// eximCopies returns the routers in Exim's config that copy a message whether or not its recipient exists.
-func eximCopies(o *DiscoverOptions) (copies maillog.EximCopies) {
-	if o.Container != nil {
-		return copies
-	}
-
+// addEximCopies adds the routers in Exim's config that copy a message whether or not its recipient exists.
+func addEximCopies(_ context.Context, o *DiscoverOptions, settings *maillog.ServerSettings) {
+	copies := &settings.EximCopies
 	for name, options := range eximRouters(readEximConfig(o)) {
 		unseen, hasUnseen := options["unseen"]
 		isAlwaysUnseen := hasUnseen && (unseen == "" || unseen == "true" || unseen == "yes")
@@ -24,7 +22,6 @@ func eximCopies(o *DiscoverOptions) (copies maillog.EximCopies) {
 			copies.Addresses = append(copies.Addresses, splitList(data)...)
 		}
 	}
-	return copies
 }
 
 // checksUser reports whether a router takes only certain local parts. Its delivery may then be the only real one.

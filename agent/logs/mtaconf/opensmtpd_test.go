@@ -70,10 +70,10 @@ func TestOpenSMTPDTableIsReadOnceForAllRules(t *testing.T) {
 		"/etc/t":          table.String(),
 	})
 
-	if items, ignored := openSMTPDRelayHosts(&opts); len(items) != entries || len(ignored) > 0 {
-		t.Errorf("got %d hosts and ignored %q, want %d hosts", len(items), ignored, entries)
+	if list := openSMTPDRelayHosts(t.Context(), &opts); len(list.items) != entries || len(list.ignored) > 0 {
+		t.Errorf("got %d hosts and ignored %q, want %d hosts", len(list.items), list.ignored, entries)
 	}
-	if names, ignored := openSMTPDDomains(&opts); len(names) != entries || len(ignored) > 0 {
+	if names, ignored, _ := openSMTPDDomains(t.Context(), &opts); len(names) != entries || len(ignored) > 0 {
 		t.Errorf("got %d domains and ignored %q, want %d domains", len(names), ignored, entries)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/lib/resolve"
+	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
 // This file finds the DNSBLs by which Postfix rejects clients on port 25. Postfix can use them in two places.
@@ -47,6 +48,10 @@ type DNSBLSettings struct {
 // RejectingDNSBLs returns Postfix's DNSBL settings. The error wraps exec.ErrNotFound if Postfix is not installed. If
 // only some Postfix instances respond, their settings are returned along with the error.
 func RejectingDNSBLs(ctx context.Context, opts DiscoverOptions) (settings DNSBLSettings, err error) {
+	if !opts.Running.MayInclude(maillog.Postfix) {
+		return settings, errPostfixNotRunning
+	}
+
 	params := append([]string{
 		"postscreen_dnsbl_action", "postscreen_dnsbl_sites", "postscreen_dnsbl_threshold",
 		"smtpd_restriction_classes", "rbl_reply_maps", "soft_bounce",

@@ -11,17 +11,19 @@ import (
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
-// postfixProxyParams lists the parameters that addPostfix needs.
-var postfixProxyParams = []string{
-	"postscreen_upstream_proxy_protocol", "smtpd_upstream_proxy_protocol",
-	"smtpd_authorized_xclient_hosts", "inet_interfaces",
+func addPostfixProxies(ctx context.Context, o *DiscoverOptions, p *Proxies) error {
+	params := []string{
+		"postscreen_upstream_proxy_protocol", "smtpd_upstream_proxy_protocol",
+		"smtpd_authorized_xclient_hosts", "inet_interfaces",
+	}
+	return eachPostfixInstance(ctx, o, params, func(s *postfixSettings) { p.addPostfixInstance(ctx, o, s) })
 }
 
-// addPostfix adds the settings of one instance. Postfix has a list of hosts for XCLIENT, but none for the PROXY
+// addPostfixInstance adds the settings of one instance. Postfix has a list of hosts for XCLIENT, but none for the PROXY
 // protocol, which is turned on for a whole service:
 //
 //	192.0.2.25:10025 inet n - n - - smtpd -o smtpd_upstream_proxy_protocol=haproxy
-func (p *Proxies) addPostfix(ctx context.Context, o *DiscoverOptions, settings *postfixSettings) {
+func (p *Proxies) addPostfixInstance(ctx context.Context, o *DiscoverOptions, settings *postfixSettings) {
 	// Sort the hosts on which the services listen by port, and by whether they require the PROXY protocol.
 	proxied := map[uint16][]string{}
 	direct := map[uint16][]string{}

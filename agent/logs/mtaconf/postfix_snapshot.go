@@ -98,7 +98,7 @@ func ReadSnapshot(dir string, readFile func(path string) ([]byte, error)) (*Snap
 
 	opts := &DiscoverOptions{Container: s}
 	s.BCCAddresses = queryBCCAddresses(context.Background(), opts, readFile)
-	s.DomainPatterns = postfixDomainPatterns(context.Background(), opts, readFile)
+	s.DomainPatterns = queryDomainPatterns(context.Background(), opts, readFile)
 	return s, s.copyTables(readFile)
 }
 

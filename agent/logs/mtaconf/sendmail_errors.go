@@ -1,6 +1,7 @@
 package mtaconf
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"strings"
@@ -8,25 +9,20 @@ import (
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
-// sendmailErrors returns the error: entries in the virtusertable of the host's Sendmail.
-func sendmailErrors(o *DiscoverOptions) (entries maillog.SendmailErrors) {
-	if o.Container != nil {
-		return entries
-	}
-
+// addSendmailErrors adds the error: entries in Sendmail's virtusertable.
+func addSendmailErrors(_ context.Context, o *DiscoverOptions, settings *maillog.ServerSettings) {
 	for _, path := range newSendmailReader(o).files("Kvirtuser ") {
 		table, _ := readTable(o.underRoot(path)) // unlike readLines, it keeps a "#" in a text
 		for line := range strings.Lines(string(table)) {
 			words := strings.Fields(line)
 			if len(words) > 1 && !strings.HasPrefix(words[0], "#") {
-				entries.Add(words[0], strings.Join(words[1:], " "))
+				settings.SendmailErrors.Add(words[0], strings.Join(words[1:], " "))
 			}
 		}
 	}
-	return entries
 }
 
-// virtusertableNotes returns a note for each virtusertable of which sendmailErrors reads only the start.
+// virtusertableNotes returns a note for each virtusertable of which addSendmailErrors reads only the start.
 func virtusertableNotes(o *DiscoverOptions) (notes []string) {
 	for _, path := range newSendmailReader(o).files("Kvirtuser ") {
 		info, err := os.Stat(o.underRoot(path))

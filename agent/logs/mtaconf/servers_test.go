@@ -50,7 +50,7 @@ func TestQueriesAskTheRunningServer(t *testing.T) {
 		limit      string // the server whose process limit applies
 		proxyPorts []uint16
 	}{
-		{nil, "Postfix", []uint16{25, 3025, 2025}},
+		{nil, "Postfix", []uint16{25, 2025, 3025}},
 		{Servers{maillog.Postfix}, "Postfix", []uint16{25}},
 		{Servers{maillog.Exim}, "Exim", []uint16{2025}},
 		{Servers{maillog.Sendmail}, "Sendmail", nil},

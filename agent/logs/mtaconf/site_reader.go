@@ -60,6 +60,15 @@ func (r *siteReader) ignoreFile(path string, err error) {
 	r.ignore("all of %.200q: %v", path, err)
 }
 
+// domainNotes returns a note about the ignored parts of a server's lists of domains, if there are any.
+func (r *siteReader) domainNotes(server string) []string {
+	if len(r.ignored) == 0 {
+		return nil
+	}
+	ignored := strings.Join(r.ignored, "; ")
+	return []string{fmt.Sprintf("ignoring domains of %s (%s); %s", server, ignored, ownDomainsHint)}
+}
+
 // optionalLines is like readLines, but records an error instead of returning it. The path need not exist.
 func (r *siteReader) optionalLines(path string) iter.Seq[siteLine] {
 	lines, err := r.readLines(path)
