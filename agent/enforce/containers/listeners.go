@@ -9,6 +9,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/config"
 	"github.com/mxshield/mxshield/agent/enforce/sessions"
+	"github.com/mxshield/mxshield/agent/logs/daemons"
 	"github.com/mxshield/mxshield/agent/logs/mtaconf"
 )
 
@@ -22,7 +23,11 @@ var (
 	// alternativeSMTPPorts are commonly used for SMTP, but also by other programs.
 	alternativeSMTPPorts = []uint16{26, 2525}
 	// smtpOnlyServers lists the process names of Exim, Sendmail and OpenSMTPD, whose TCP listeners all accept SMTP.
-	smtpOnlyServers = []string{"exim", "exim4", "sendmail", "sendmail-mta", "smtpd"}
+	smtpOnlyServers = slices.Concat(
+		daemons.All[daemons.Exim].Processes,
+		daemons.All[daemons.Sendmail].Processes,
+		daemons.All[daemons.OpenSMTPD].Processes,
+	)
 )
 
 // onPorts returns the listeners that have one of the ports.

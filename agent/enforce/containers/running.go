@@ -9,6 +9,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/config"
 	"github.com/mxshield/mxshield/agent/enforce/sessions"
+	"github.com/mxshield/mxshield/agent/logs/daemons"
 	"github.com/mxshield/mxshield/agent/logs/mtaconf"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
@@ -18,24 +19,6 @@ import (
 // The processes that hold the listening sockets decide, because they need no traffic and are never out of date. They
 // may be unknown: the inspection can fail, or a proxy or an unknown program can hold an MX port. The log then decides,
 // by which servers have served clients in it.
-
-// serversByProcess maps the name of a listening process to its mail server.
-var serversByProcess = map[string]maillog.MTA{
-	"master":       maillog.Postfix,
-	"exim":         maillog.Exim,
-	"exim4":        maillog.Exim,
-	"sendmail":     maillog.Sendmail,
-	"sendmail-mta": maillog.Sendmail,
-	"smtpd":        maillog.OpenSMTPD,
-	"couriertcpd":  maillog.Courier,
-
-	// These servers have a format file in place of a parser.
-	"chasquid":      maillog.Format,
-	"maddy":         maillog.Format,
-	"mox":           maillog.Format,
-	"stalwart":      maillog.Format,
-	"stalwart-mail": maillog.Format,
-}
 
 // listeningServers returns the mail servers that hold the listeners. It returns none unless it has recognized the
 // server of every listener on an MX port.
@@ -51,6 +34,7 @@ func (g *processGroup) listeningServers(
 	listeners := filter(all, func(l sessions.Listener) bool { return !slices.Contains(config.MailboxPorts, l.Port) })
 
 	// The oldest holder counts, because Postfix's master passes its sockets to children that are named smtpd.
+	serversByProcess := daemons.ByProcess()
 	serverOf := map[sessions.Listener]maillog.MTA{}
 	for holder := range g.holders(ctx, slices.Collect(maps.Keys(serversByProcess)), listeners) {
 		for _, l := range holder.listeners {

@@ -1,5 +1,5 @@
 // Package daemons lists the supported mail servers, with the users, syslog tags, systemd units and files by which
-// their logs are recognized.
+// their logs are recognized, and the names of their listening processes.
 package daemons
 
 import (
@@ -8,17 +8,22 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
 // A Daemon describes how to find the log of one mail server program.
 type Daemon struct {
 	Name string
+	MTA  maillog.MTA // the parser of its lines
 	// users lists the non-root accounts that the server's logging processes run as. It excludes accounts that also run
 	// untrusted programs (nobody, vmail, dovenull).
 	users []string
 	tags  []string // syslog tags; "postfix" also matches postfix/smtpd and postfix-in/smtpd
 	Units []string // systemd units for journalctl; patterns match only units that have already started
 	Files []string // log files that the server writes itself, by default or as set by a distribution or hosting panel
+
+	Processes []string // names of the processes that open its SMTP sockets
 }
 
 // These constants are indexes into All.
@@ -40,12 +45,16 @@ const None = -1
 var All = []Daemon{
 	Postfix: {
 		Name:  "Postfix",
+		MTA:   maillog.Postfix,
 		users: []string{"postfix"},
 		tags:  []string{"postfix"},
 		Units: []string{"postfix.service", "postfix@-.service", "postfix*.service"},
+
+		Processes: []string{"master"},
 	},
 	Dovecot: {
 		Name:  "Dovecot",
+		MTA:   maillog.Dovecot,
 		users: []string{"dovecot"},
 		tags:  []string{"dovecot", "imap-login", "pop3-login", "managesieve-login", "submission-login"},
 		Units: []string{"dovecot.service", "dovecot*.service"},
@@ -56,6 +65,7 @@ var All = []Daemon{
 	},
 	Exim: {
 		Name:  "Exim",
+		MTA:   maillog.Exim,
 		users: []string{"Debian-exim", "exim", "mailnull"},
 		tags:  []string{"exim", "exim4"},
 		Units: []string{"exim4.service", "exim.service", "exim*.service"},
@@ -66,21 +76,30 @@ var All = []Daemon{
 			"/var/log/exim/main.log", "/var/log/exim/reject.log",
 			"/var/spool/exim/log/mainlog", "/var/spool/exim/log/rejectlog",
 		},
+
+		Processes: []string{"exim", "exim4"},
 	},
 	OpenSMTPD: {
 		Name:  "OpenSMTPD",
+		MTA:   maillog.OpenSMTPD,
 		users: []string{"_smtpd", "smtpd", "opensmtpd"},
 		tags:  []string{"smtpd", "opensmtpd"},
 		Units: []string{"opensmtpd.service", "smtpd.service", "opensmtpd*.service"},
+
+		Processes: []string{"smtpd"},
 	},
 	Sendmail: {
 		Name:  "Sendmail",
+		MTA:   maillog.Sendmail,
 		users: []string{"smmsp", "smmta"},
 		tags:  []string{"sendmail", "sm"},
 		Units: []string{"sendmail.service", "sm-client.service", "sendmail*.service"},
+
+		Processes: []string{"sendmail", "sendmail-mta"},
 	},
 	Courier: {
 		Name:  "Courier",
+		MTA:   maillog.Courier,
 		users: []string{"courier"},
 		tags: []string{
 			"courierd", "courieresmtpd", "courierimaplogin", "courierpop3login",
@@ -91,9 +110,12 @@ var All = []Daemon{
 			"courier-imap.service", "courier-imap-ssl.service", "courier-pop.service", "courier-pop-ssl.service",
 			"courier*.service", "esmtpd*.service",
 		},
+
+		Processes: []string{"couriertcpd"},
 	},
 	Cyrus: {
 		Name:  "Cyrus",
+		MTA:   maillog.Courier,
 		users: []string{"cyrus"},
 		tags:  []string{"cyrus", "imap", "imaps", "pop3", "pop3s", "timsieved"},
 		Units: []string{"cyrus-imapd.service", "cyrus-imap.service", "cyrus.service", "cyrus*.service"},
@@ -111,6 +133,23 @@ var postfixPrograms = []string{
 var scanners = Daemon{
 	users: []string{"pmg-smtp-filter"},
 	Units: []string{"mailscanner.service", "pmg-smtp-filter.service"},
+}
+
+// formatServers describes the SMTP servers that have a format file in place of a parser.
+var formatServers = Daemon{
+	MTA:       maillog.Format,
+	Processes: []string{"chasquid", "maddy", "mox", "stalwart", "stalwart-mail"},
+}
+
+// ByProcess returns the mail server for each name of a process that opens SMTP sockets.
+func ByProcess() map[string]maillog.MTA {
+	servers := map[string]maillog.MTA{}
+	for _, d := range append([]Daemon{formatServers}, All...) {
+		for _, name := range d.Processes {
+			servers[name] = d.MTA
+		}
+	}
+	return servers
 }
 
 // Units returns the systemd units of the scanners and of all mail servers except the given ones, under the names that

@@ -1,6 +1,7 @@
 package daemons
 
 import (
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -23,6 +24,12 @@ func TestDaemonTableListsEverySupportedMTA(t *testing.T) {
 		}
 		if !slices.ContainsFunc(All, isComplete) {
 			t.Errorf("All has no entry for %s with users, units and tags", name)
+		}
+
+		mta, _ := maillog.ParseMTA(name)
+		isMTA := mta != maillog.Dovecot
+		if isMTA && !slices.Contains(slices.Collect(maps.Values(ByProcess())), mta) {
+			t.Errorf("All has no entry for %s with its MTA and processes", name)
 		}
 
 		lines := syslogLinesWithEvents(t, name)
