@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/config"
-	"github.com/mxshield/mxshield/agent/logs/daemons"
 	"github.com/mxshield/mxshield/agent/logs/discover"
 	"github.com/mxshield/mxshield/agent/logs/inputs"
 	"github.com/mxshield/mxshield/agent/logs/journal"
@@ -40,13 +39,12 @@ const (
 
 // A forgeryCheck knows which programs write the logs of this host.
 type forgeryCheck struct {
-	found         discover.Result
-	inputIDs      []string          // of the logs that the agent would read
-	postlogByFile map[string]string // see mtaconf.PostfixLogs
+	found    discover.Result
+	inputIDs []string // of the logs that the agent would read
 }
 
-func newForgeryCheck(ctx context.Context, logs config.Logs, found discover.Result) forgeryCheck {
-	f := forgeryCheck{found: found, postlogByFile: mtaconf.PostfixLogs(ctx, mtaconf.DiscoverOptions{})}
+func newForgeryCheck(logs config.Logs, found discover.Result) forgeryCheck {
+	f := forgeryCheck{found: found}
 	for _, log := range inputs.Configured(logs) {
 		f.inputIDs = append(f.inputIDs, inputs.OpenInput(log, tail.FileOptions{}, journal.Options{}, nil, nil).ID())
 	}
@@ -100,18 +98,12 @@ func (f forgeryCheck) describeFiles(ctx context.Context, pattern string) (lines 
 
 // describeWriter returns how a user can make the writer of a file log arbitrary lines, or "".
 func (f forgeryCheck) describeWriter(ctx context.Context, path string) string {
-	for file, postlog := range f.postlogByFile {
-		if resolveLinks(file) == resolveLinks(path) {
-			return describePostlog(postlog)
-		}
-	}
-
-	switch f.found.DirectWriter(path) {
-	case daemons.Postfix: // postconf has not named the command's directory
-		return describePostlog("/usr/sbin/postlog")
-	case daemons.Exim:
+	switch writer := f.found.DirectWriter(path); writer.Server {
+	case maillog.Postfix:
+		return describePostlog(writer.Postlog)
+	case maillog.Exim:
 		return f.describeExim(ctx, path)
-	case daemons.Dovecot:
+	case maillog.Dovecot:
 		return ""
 	}
 

@@ -35,7 +35,7 @@ func (c *checker) checkInputs(ctx context.Context) {
 		c.addError(err)
 		return
 	}
-	forgery := newForgeryCheck(ctx, logs, found)
+	forgery := newForgeryCheck(logs, found)
 
 	// These are the logs that the config names.
 	var configuredIDs []string

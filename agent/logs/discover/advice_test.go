@@ -30,10 +30,9 @@ func TestAdvisedSettingReadsEachLogOnce(t *testing.T) {
 	}
 }
 
-// If Exim cannot be run, a file at its default path is found although Exim no longer writes it.
+// If Exim's setting is unknown, a file at its default path is found although Exim no longer writes it.
 func TestEximThatLogsOnlyToSyslogIsNotReported(t *testing.T) {
 	h := newMailHost(t)
-	h.writeFile("/etc/exim4/exim4.conf", justNow, "log_file_path = syslog")
 	h.writeFile("/var/log/exim4/mainlog", 30*24*time.Hour, eximLine)
 	h.writeFile("/var/log/mail.log", justNow, "Dec 10 08:00:00 mx1 exim[70]: "+eximLine)
 

@@ -4,76 +4,61 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
-	"strings"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/lib/privsep"
 	"github.com/mxshield/mxshield/agent/logs/daemons"
 	"github.com/mxshield/mxshield/agent/logs/mtaconf"
 )
 
-// This file finds the log files that Postfix, Exim and Dovecot write themselves. It asks each server for its setting,
-// and falls back on the server's config files and then on the paths that distributions use.
+// This file finds the log files that Postfix, Exim and Dovecot write themselves. It takes them from each server's
+// setting, and falls back on the paths that distributions use.
 
 // A directLog is a file that a mail server writes directly, without syslog.
 type directLog struct {
-	path    string
-	daemon  int    // index into daemons.All
-	setting string // the setting that names the file; empty for a default path
-	mainLog string // if this is Exim's reject log, the path of its main log
+	mtaconf.LogSetting // of its server
 
-	isCopiedToSyslog bool // the server sends the same lines to syslog
-	isPartial        bool // the server sends other lines to syslog
+	path      string
+	daemon    int    // index into daemons.All
+	isDefault bool   // the setting does not name the path
+	mainLog   string // if this is Exim's reject log, the path of its main log
 }
 
 // findDirectLogs queries each mail server for its log files. If a server cannot be queried, the files at its default
 // paths are used.
 func findDirectLogs(ctx context.Context, opts *Options) (logs []directLog, warnings []string) {
-	eximValue, eximIsKnown := eximLogPath(ctx, opts.Exim, opts.Root)
-	dovecot := findDovecotLogging(ctx, opts)
-	add := func(server int, setting string, paths ...string) {
-		log := directLog{
-			daemon:           server,
-			setting:          setting,
-			isCopiedToSyslog: server == daemons.Exim && eximSyslogPattern.MatchString(eximValue),
-			isPartial:        server == daemons.Dovecot && dovecot.isKnown && dovecot.usesSyslog(),
-		}
-		for _, path := range paths {
-			log.path = filepath.Clean(path)
-			if !slices.ContainsFunc(logs, func(l directLog) bool { return l.path == log.path }) {
-				logs = append(logs, log)
-			}
-		}
-	}
-
-	path, err := postfixLog(ctx, opts.Postconf)
-	if err != nil {
+	settings, errs := mtaconf.LogSettings(ctx, opts.DiscoverOptions)
+	for _, err := range errs {
 		warnings = append(warnings, err.Error())
-	} else if path != "" {
-		add(daemons.Postfix, "maillog_file in Postfix's main.cf", path)
 	}
 
-	add(daemons.Exim, "log_file_path in the Exim config", parseEximLogPath(eximValue)...)
-	add(daemons.Dovecot, "log_path in the Dovecot config", dovecot.files()...)
+	add := func(log directLog) {
+		if !slices.ContainsFunc(logs, func(l directLog) bool { return l.path == log.path }) {
+			logs = append(logs, log)
+		}
+	}
+
+	settingOf := map[int]mtaconf.LogSetting{}
+	for _, setting := range settings {
+		server := slices.IndexFunc(daemons.All, func(d daemons.Daemon) bool { return d.MTA == setting.Server })
+		settingOf[server] = setting
+		for _, path := range setting.Files {
+			add(directLog{LogSetting: setting, path: filepath.Clean(path), daemon: server})
+		}
+	}
 
 	// Try the default paths of the servers whose setting is unknown.
-	hasKnownSetting := map[int]bool{daemons.Exim: eximIsKnown, daemons.Dovecot: dovecot.isKnown}
 	for server, d := range daemons.All {
-		if hasKnownSetting[server] {
-			continue
-		}
+		setting := settingOf[server]
 		for _, file := range d.Files {
-			if isDirectLog(file, opts) && !slices.Contains(dovecot.sectionLogs, file) {
-				add(server, "", opts.underRoot(file))
+			if !setting.IsKnown && isDirectLog(file, opts) && !slices.Contains(setting.OtherFiles, file) {
+				add(directLog{LogSetting: setting, path: opts.underRoot(file), daemon: server, isDefault: true})
 			}
 		}
 	}
-	return withRejectLogs(ctx, opts, logs), warnings
+	return withRejectLogs(logs), warnings
 }
 
 // isDirectLog reports whether a mail server's default log path holds a file that the server writes itself. A few of
@@ -103,79 +88,11 @@ func isWrittenBySyslog(path string) bool {
 	return tagIndex > 0 && daemons.IsDovecotInstance(words[tagIndex], bytes.Join(words[tagIndex+1:], []byte(" ")))
 }
 
-// postfixLog returns the file that Postfix (3.4 or later) writes directly, or "" if Postfix logs to syslog or standard
-// output.
-func postfixLog(ctx context.Context, postconf string) (string, error) {
-	value, err := privsep.Output(ctx, postconf, "-x", "-h", "maillog_file")
-	value = strings.TrimSpace(value)
-	switch {
-	case mtaconf.IsNotInstalled(err):
-		return "", nil
-	case err != nil:
-		return "", fmt.Errorf("cannot get the log file path from Postfix: %w", err)
-	case value == "" || value == "/dev/stdout":
-		return "", nil
-	case !filepath.IsAbs(value) || strings.ContainsAny(value, "\r\n"):
-		return "", fmt.Errorf("maillog_file in Postfix's main.cf is not an absolute path: %.100q", value)
-	}
-	return value, nil
-}
-
-// eximLogPathPattern matches the log_file_path setting in Exim's config.
-var eximLogPathPattern = regexp.MustCompile(`(?m)^[ \t]*log_file_path[ \t]*=[ \t]*(.+)$`)
-
-// eximSyslogPattern matches a value of log_file_path that has the item "syslog" beside another one.
-var eximSyslogPattern = regexp.MustCompile(`^\s*syslog\s*:|:\s*syslog\s*(:|$)`)
-
-// eximLogPath returns the value of Exim's log_file_path. If running Exim fails, for example because of the agent's
-// systemd sandbox, its config file is read instead. ok is false if neither method yields a path.
-func eximLogPath(ctx context.Context, programs []string, root string) (value string, ok bool) {
-	for _, program := range programs {
-		value, err := privsep.Output(ctx, program, "-bP", "log_file_path")
-		if err != nil {
-			continue
-		}
-		// The output has the form "log_file_path = /var/log/exim4/%slog".
-		_, value, _ = strings.Cut(strings.TrimSpace(value), "=")
-		if value == "" {
-			break // Exim uses its compiled-in default path
-		}
-		return value, true
-	}
-
-	for _, path := range mtaconf.EximConfigs {
-		text, err := os.ReadFile(filepath.Join(root, path))
-		if err != nil {
-			continue
-		}
-		if m := eximLogPathPattern.FindSubmatch(text); m != nil {
-			value = string(m[1]) // a value without a path may be an Exim macro, which cannot be resolved here
-			return value, len(parseEximLogPath(value)) > 0
-		}
-	}
-	return "", false
-}
-
-// parseEximLogPath parses log_file_path, a list of paths and the word "syslog". In a path, %s stands for main, reject
-// or panic, and %D and %M stand for the date (Exim specification, chapter 53). It returns the main logs. For example,
-// /var/log/exim/%s-%D yields the pattern /var/log/exim/main-*.
-func parseEximLogPath(value string) (logs []string) {
-	for _, path := range strings.Split(value, ":") {
-		path = strings.TrimSpace(path)
-		if !filepath.IsAbs(path) || !strings.Contains(path, "%s") {
-			continue
-		}
-		path = strings.NewReplacer("%D", "*", "%M", "*").Replace(path)
-		logs = append(logs, strings.Replace(path, "%s", "main", 1))
-	}
-	return logs
-}
-
 // isStale reports whether the log is at a default path and has not been written for a long time. Its server may then
 // have switched to syslog. Exim's reject log is judged by its main log.
 func (l directLog) isStale() bool {
 	fi, err := os.Stat(cmp.Or(l.mainLog, l.path))
-	return l.setting == "" && err == nil && time.Since(fi.ModTime()) > staleAfter
+	return l.isDefault && err == nil && time.Since(fi.ModTime()) > staleAfter
 }
 
 // isOfRunningMTA reports whether Postfix or Exim has written the log recently. It may have been rotated since.
@@ -191,11 +108,11 @@ func (l directLog) isOfRunningMTA() bool {
 func (d *discoverer) addDirectLog(direct directLog) {
 	reason := "written directly by " + daemons.All[direct.daemon].Name
 	isEmpty := false // if a file at a default path is empty, the server's lines may be in another file
-	if direct.setting != "" {
-		reason += " (" + direct.setting + ")"
-	} else {
+	if direct.isDefault {
 		fi, err := os.Stat(direct.path)
 		isEmpty = err != nil || fi.Size() == 0
+	} else {
+		reason += " (" + direct.Name + ")"
 	}
 
 	// Two mail servers may share one file.
@@ -208,10 +125,10 @@ func (d *discoverer) addDirectLog(direct directLog) {
 			Reason:       reason,
 			servers:      []int{direct.daemon},
 			mayBeMissing: direct.mainLog != "",
-			isExclusive:  !direct.isCopiedToSyslog,
+			isExclusive:  !direct.IsCopiedToSyslog,
 		})
 	}
-	if d.fileByDaemon[direct.daemon] == "" && !isEmpty && !direct.isPartial {
+	if d.fileByDaemon[direct.daemon] == "" && !isEmpty && !direct.IsPartial {
 		d.fileByDaemon[direct.daemon] = direct.path
 	}
 }

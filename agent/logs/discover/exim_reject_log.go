@@ -1,12 +1,10 @@
 package discover
 
 import (
-	"context"
 	"path/filepath"
 	"slices"
 	"strings"
 
-	"github.com/mxshield/mxshield/agent/lib/privsep"
 	"github.com/mxshield/mxshield/agent/logs/daemons"
 )
 
@@ -15,7 +13,7 @@ import (
 // log, even if it is old or missing: Exim creates it at the first rejection, and Debian's logrotate leaves no new file.
 
 // withRejectLogs returns logs with the reject log after each main log of Exim, provided that Exim writes it.
-func withRejectLogs(ctx context.Context, opts *Options, logs []directLog) (result []directLog) {
+func withRejectLogs(logs []directLog) (result []directLog) {
 	var rejectLogs []string
 	for _, log := range logs {
 		if slices.Contains(rejectLogs, log.path) { // it was found at a default path
@@ -28,7 +26,7 @@ func withRejectLogs(ctx context.Context, opts *Options, logs []directLog) (resul
 			continue
 		}
 		rejectLogs = append(rejectLogs, path)
-		if writesRejectLog(ctx, opts.Exim, path) {
+		if writesRejectLog(log, path) {
 			log.mainLog = log.path
 			log.path = path
 			result = append(result, log)
@@ -37,17 +35,11 @@ func withRejectLogs(ctx context.Context, opts *Options, logs []directLog) (resul
 	return result
 }
 
-// writesRejectLog reports whether Exim writes the reject log with the given path or pattern. If Exim cannot be asked,
-// the file or a rotated one must exist.
-func writesRejectLog(ctx context.Context, programs []string, path string) bool {
-	for _, program := range programs {
-		output, _ := privsep.Output(ctx, program, "-bP", "write_rejectlog")
-		switch strings.TrimSpace(output) {
-		case "write_rejectlog":
-			return true
-		case "no_write_rejectlog":
-			return false
-		}
+// writesRejectLog reports whether Exim writes the reject log with the given path or pattern beside a main log. If its
+// setting is unknown, the file or a rotated one must exist.
+func writesRejectLog(mainLog directLog, path string) bool {
+	if mainLog.WritesRejectLog != nil {
+		return *mainLog.WritesRejectLog
 	}
 	return matchesAnyFile(path + "*")
 }

@@ -99,7 +99,7 @@ const maxCopyDelay = time.Minute
 // line.
 func (d *discoverer) eximFilesWithCopies() (paths []string, lastWritten time.Time) {
 	for _, direct := range d.directLogs {
-		if !direct.isCopiedToSyslog || d.indexOfFile(direct.path) < 0 {
+		if !direct.IsCopiedToSyslog || d.indexOfFile(direct.path) < 0 {
 			continue
 		}
 		paths = append(paths, direct.path)

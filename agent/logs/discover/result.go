@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/mxshield/mxshield/agent/logs/daemons"
 	"github.com/mxshield/mxshield/agent/logs/docker"
 	"github.com/mxshield/mxshield/agent/logs/journal"
+	"github.com/mxshield/mxshield/agent/logs/mtaconf"
 	"github.com/mxshield/mxshield/agent/logs/stream"
 	"github.com/mxshield/mxshield/agent/logs/tail"
 )
@@ -85,14 +85,14 @@ func (r Result) SkippedBeside(ids []string) (list []SkippedLog) {
 	return list
 }
 
-// DirectWriter returns the index in daemons.All of the mail server that writes a file itself, or daemons.None.
-func (r Result) DirectWriter(path string) int {
+// DirectWriter returns the setting of the mail server that writes a file itself, or the zero value.
+func (r Result) DirectWriter(path string) mtaconf.LogSetting {
 	for _, direct := range r.directLogs {
 		if (Log{File: path}).isReadBy(fileID(direct.path)) {
-			return direct.daemon
+			return direct.LogSetting
 		}
 	}
-	return daemons.None
+	return mtaconf.LogSetting{}
 }
 
 // isReadBy reports whether the input with the given ID, such as "file:/var/log/mail.log" or "journal:postfix", reads at

@@ -7,8 +7,8 @@ import (
 	"os"
 )
 
-// These constants limit the work for the config of Exim or OpenSMTPD. A limit of depth would not suffice: each level of
-// includes or macros can multiply the text.
+// These constants limit the work for the config of Exim, OpenSMTPD or Dovecot. A limit of depth would not suffice: each
+// level of includes or macros can multiply the text.
 const (
 	maxConfigFiles = 10_000 // a config may have optional includes, or one for each domain
 	maxConfigLines = 100_000

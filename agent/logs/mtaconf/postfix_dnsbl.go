@@ -56,7 +56,9 @@ func RejectingDNSBLs(ctx context.Context, opts DiscoverOptions) (settings DNSBLS
 		"postscreen_dnsbl_action", "postscreen_dnsbl_sites", "postscreen_dnsbl_threshold",
 		"smtpd_restriction_classes", "rbl_reply_maps", "soft_bounce",
 	}, restrictionParams...)
-	err = eachPostfixInstance(ctx, &opts, params, func(p *postfixSettings) { p.addDNSBLSettings(&settings) })
+	err = eachPostfixInstance(ctx, &opts, params, withServices, func(p *postfixSettings) {
+		p.addDNSBLSettings(&settings)
+	})
 
 	// Several services or instances may use the same list.
 	seen := map[DNSBL]bool{}

@@ -16,7 +16,9 @@ func addPostfixProxies(ctx context.Context, o *DiscoverOptions, p *Proxies) erro
 		"postscreen_upstream_proxy_protocol", "smtpd_upstream_proxy_protocol",
 		"smtpd_authorized_xclient_hosts", "inet_interfaces",
 	}
-	return eachPostfixInstance(ctx, o, params, func(s *postfixSettings) { p.addPostfixInstance(ctx, o, s) })
+	return eachPostfixInstance(ctx, o, params, withServices, func(s *postfixSettings) {
+		p.addPostfixInstance(ctx, o, s)
+	})
 }
 
 // addPostfixInstance adds the settings of one instance. Postfix has a list of hosts for XCLIENT, but none for the PROXY

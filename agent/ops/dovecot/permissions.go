@@ -10,12 +10,11 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/health"
-	"github.com/mxshield/mxshield/agent/lib/privsep"
 	"github.com/mxshield/mxshield/agent/lib/task"
+	"github.com/mxshield/mxshield/agent/logs/mtaconf"
 )
 
 // These are the permissions of users who are neither a file's owner nor in its group.
@@ -32,11 +31,10 @@ type Dirs struct {
 	Sockets string // Dovecot's base_dir
 }
 
-// FindDirs returns the directories on this host. If doveconf fails, as without Dovecot, it returns the usual ones.
+// FindDirs returns the directories on this host. If they are unknown, as without Dovecot, it returns the usual ones.
 func FindDirs(ctx context.Context) Dirs {
 	dirs := Dirs{Config: "/etc/dovecot", Sockets: "/run/dovecot"}
-	output, _ := privsep.Output(ctx, "doveconf", "-h", "base_dir")
-	if baseDir := strings.TrimSpace(output); filepath.IsAbs(baseDir) {
+	if baseDir := mtaconf.DovecotBaseDir(ctx); filepath.IsAbs(baseDir) {
 		dirs.Sockets = baseDir
 	}
 	return dirs
