@@ -1,15 +1,13 @@
 package mtaconf
 
 import (
-	"context"
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
-// addEximCopies adds the routers in Exim's config that copy a message whether or not its recipient exists.
-func addEximCopies(_ context.Context, o *DiscoverOptions, settings *maillog.ServerSettings) {
-	copies := &settings.EximCopies
+// eximCopies returns the routers in Exim's config that copy a message whether or not its recipient exists.
+func eximCopies(o *DiscoverOptions) (copies maillog.EximCopies) {
 	for name, options := range eximRouters(readEximConfig(o)) {
 		unseen, hasUnseen := options["unseen"]
 		isAlwaysUnseen := hasUnseen && (unseen == "" || unseen == "true" || unseen == "yes")
@@ -22,6 +20,7 @@ func addEximCopies(_ context.Context, o *DiscoverOptions, settings *maillog.Serv
 			copies.Addresses = append(copies.Addresses, splitList(data)...)
 		}
 	}
+	return copies
 }
 
 // checksUser reports whether a router takes only certain local parts. Its delivery may then be the only real one.

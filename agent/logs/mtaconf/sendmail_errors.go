@@ -1,7 +1,6 @@
 package mtaconf
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"strings"
@@ -9,20 +8,21 @@ import (
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
-// addSendmailErrors adds the error: entries in Sendmail's virtusertable.
-func addSendmailErrors(_ context.Context, o *DiscoverOptions, settings *maillog.ServerSettings) {
-	for _, path := range newSendmailReader(o).files("Kvirtuser ") {
-		table, _ := readTable(o.underRoot(path)) // unlike readLines, it keeps a "#" in a text
+// errorEntries returns the error: entries in Sendmail's virtusertable.
+func (r *sendmailReader) errorEntries() (entries maillog.SendmailErrors) {
+	for _, path := range r.files("Kvirtuser ") {
+		table, _ := readTable(r.opts.underRoot(path)) // unlike readLines, it keeps a "#" in a text
 		for line := range strings.Lines(string(table)) {
 			words := strings.Fields(line)
 			if len(words) > 1 && !strings.HasPrefix(words[0], "#") {
-				settings.SendmailErrors.Add(words[0], strings.Join(words[1:], " "))
+				entries.Add(words[0], strings.Join(words[1:], " "))
 			}
 		}
 	}
+	return entries
 }
 
-// virtusertableNotes returns a note for each virtusertable of which addSendmailErrors reads only the start.
+// virtusertableNotes returns a note for each virtusertable of which errorEntries reads only the start.
 func virtusertableNotes(o *DiscoverOptions) (notes []string) {
 	for _, path := range newSendmailReader(o).files("Kvirtuser ") {
 		info, err := os.Stat(o.underRoot(path))
