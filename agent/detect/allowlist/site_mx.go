@@ -54,7 +54,7 @@ func (o *OwnMXs) refreshNames(ctx context.Context, addrsByDomain map[string][]ne
 	o.mu.Unlock()
 
 	current := mxNames{Helo: previous.Helo, ByDomain: map[string]namesByAddr{}}
-	if helo, err := o.HeloName(ctx); err == nil {
+	if helo, err := o.HeloName(ctx); err == nil || helo != "" {
 		current.Helo = resolve.NormalizeName(helo)
 	}
 	for domain, addrs := range addrsByDomain {

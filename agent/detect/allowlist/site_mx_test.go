@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/lib/resolve"
+	"github.com/mxshield/mxshield/agent/logs/logtest"
 	"github.com/mxshield/mxshield/agent/logs/mtaconf"
 )
 
@@ -63,6 +64,17 @@ func TestNameDecidesWhetherMXBelongsToSite(t *testing.T) {
 			t.Errorf("%s: got the rules %v, want an exemption for the MX", tt.name, mxs.Rules())
 		}
 	}
+}
+
+// The name counts even if the transports may send another one, which is so here because there is no config file.
+func TestPrimaryHostnameOfEximBelongsToSite(t *testing.T) {
+	f := newFixture(t, "customer.example. MX 10 mx.hoster.example.", "mx.hoster.example. A 45.9.50.25")
+	exim := logtest.FakeCommand(t, "echo primary_hostname = mx.hoster.example")
+	locate := func() mtaconf.DiscoverOptions { return mtaconf.DiscoverOptions{Root: f.dir, Exim: []string{exim}} }
+
+	mxs := NewOwnMXs([]string{"customer.example"}, locate, f.dns, f.state, func() {}, discard)
+	mxs.Refresh(t.Context())
+	checkSiteAddrs(t, "with Exim", mxs, "[45.9.50.25]")
 }
 
 func TestSecondMXInSameParentDomainBelongsToSite(t *testing.T) {

@@ -2,18 +2,20 @@ package mtaconf
 
 import (
 	"context"
+	"os/exec"
 	"strings"
-
-	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
-// HeloName returns the name that Postfix sends in HELO and EHLO (smtp_helo_name). The error wraps exec.ErrNotFound if
-// Postfix is not installed.
+// HeloName returns the name that the running mail server sends in HELO and EHLO. The error wraps exec.ErrNotFound if no
+// server's name can be read. A name that comes with an error is the server's own name, but it may send another one.
 func HeloName(ctx context.Context, opts DiscoverOptions) (string, error) {
-	if !opts.Running.MayInclude(maillog.Postfix) {
-		return "", errPostfixNotRunning
+	for _, s := range opts.runningServers() {
+		if s.heloName == nil {
+			continue
+		}
+		if name, err := s.heloName(ctx, &opts); !IsNotInstalled(err) {
+			return strings.TrimSuffix(strings.TrimSpace(name), "."), err
+		}
 	}
-
-	value, err := opts.postfixValues(ctx, "smtp_helo_name")
-	return strings.TrimSuffix(strings.TrimSpace(value), "."), err
+	return "", exec.ErrNotFound
 }

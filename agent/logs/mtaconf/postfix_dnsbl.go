@@ -2,6 +2,7 @@ package mtaconf
 
 import (
 	"context"
+	"os/exec"
 	"slices"
 	"strconv"
 	"strings"
@@ -45,11 +46,11 @@ type DNSBLSettings struct {
 	CustomReplies bool
 }
 
-// RejectingDNSBLs returns Postfix's DNSBL settings. The error wraps exec.ErrNotFound if Postfix is not installed. If
-// only some Postfix instances respond, their settings are returned along with the error.
+// RejectingDNSBLs returns Postfix's DNSBL settings. The error wraps exec.ErrNotFound if Postfix is not installed or
+// does not run. If only some Postfix instances respond, their settings are returned along with the error.
 func RejectingDNSBLs(ctx context.Context, opts DiscoverOptions) (settings DNSBLSettings, err error) {
 	if !opts.Running.MayInclude(maillog.Postfix) {
-		return settings, errPostfixNotRunning
+		return settings, exec.ErrNotFound
 	}
 
 	params := append([]string{

@@ -20,7 +20,7 @@ func TestQueriesNameNoServer(t *testing.T) {
 	serverName := regexp.MustCompile("(?i)" + strings.Join(names, "|"))
 
 	for _, path := range []string{
-		"domains.go", "domain_patterns.go", "logs.go", "networks.go", "open_relay.go",
+		"domains.go", "domain_patterns.go", "helo_name.go", "logs.go", "networks.go", "open_relay.go",
 		"process_limit.go", "proxies.go", "server_settings.go",
 	} {
 		file, err := parser.ParseFile(token.NewFileSet(), path, nil, 0)

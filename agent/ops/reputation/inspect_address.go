@@ -128,7 +128,7 @@ func (h *MailHost) sendsFrom(addr netip.Addr) bool {
 func (h *MailHost) checkHelo(ctx context.Context, addr netip.Addr) *control.OwnHelo {
 	name, err := h.Helo(ctx)
 	if err != nil || name == "" {
-		return nil // the HELO name is available only for Postfix
+		return nil // the MTA may send any name
 	}
 
 	lookupFailed := false
