@@ -149,6 +149,7 @@ func TestReplayAppliesExemptions(t *testing.T) {
 	h.writeFile("postconf", `#!/bin/sh
 case "$*" in *mynetworks) echo 127.0.0.0/8 198.18.9.0/24;; *) echo example.com;; esac
 `)
+	h.writeFile("doveconf", "#!/bin/sh\necho login_trusted_networks = 198.18.10.10\n")
 
 	h.dns.Set("partner.example.net.", "TXT", `"v=spf1 ip4:198.18.7.0/24 -all"`)
 	h.dns.Set(resolvetest.ReverseName(t, "198.18.0.1"), "PTR", "mta1.sender.example.net.")
@@ -163,15 +164,16 @@ case "$*" in *mynetworks) echo 127.0.0.0/8 198.18.9.0/24;; *) echo example.com;;
 	h.dns.DropQueries(resolvetest.ReverseName(t, silent))
 
 	sources := []string{
-		"198.18.8.8",  // allowlisted
-		"198.18.9.9",  // in mynetworks
-		"198.18.7.7",  // in an allowlisted SPF record
-		"198.18.0.1",  // has an allowlisted name
-		"198.18.0.2",  // only claims that name
-		"198.18.0.3",  // MX of a domain in the config
-		"198.18.0.4",  // MX of a domain of Postfix
-		"198.18.0.5",  // unknown
-		"40.107.0.41", // in a built-in network of Microsoft
+		"198.18.8.8",   // allowlisted
+		"198.18.9.9",   // in mynetworks
+		"198.18.10.10", // a proxy that Dovecot trusts
+		"198.18.7.7",   // in an allowlisted SPF record
+		"198.18.0.1",   // has an allowlisted name
+		"198.18.0.2",   // only claims that name
+		"198.18.0.3",   // MX of a domain in the config
+		"198.18.0.4",   // MX of a domain of Postfix
+		"198.18.0.5",   // unknown
+		"40.107.0.41",  // in a built-in network of Microsoft
 		silent,
 		"2001:db8::7", // unknown
 	}
@@ -183,17 +185,18 @@ case "$*" in *mynetworks) echo 127.0.0.0/8 198.18.9.0/24;; *) echo example.com;;
 	}
 
 	want := map[string]string{
-		"198.18.8.8/32":  "never: allowlist entry in config line 2",
-		"198.18.9.9/32":  "never: Postfix mynetworks",
-		"198.18.7.7/32":  "names: spf:partner.example.net",
-		"198.18.0.1/32":  "names: domain:sender.example.net",
-		"198.18.0.2/32":  "blocked",
-		"198.18.0.3/32":  "others: it is an MX host of a local domain (198.18.0.3)",
-		"198.18.0.4/32":  "others: it is an MX host of a local domain (198.18.0.4)",
-		"198.18.0.5/32":  "blocked",
-		"198.18.0.6/32":  "blocked, not checked: [reverse name]",
-		"40.107.0.41/32": "names: spf:spf.protection.outlook.com",
-		"2001:db8::/64":  "blocked",
+		"198.18.8.8/32":   "never: allowlist entry in config line 2",
+		"198.18.9.9/32":   "never: Postfix mynetworks",
+		"198.18.10.10/32": "never: proxy in Dovecot login_trusted_networks",
+		"198.18.7.7/32":   "names: spf:partner.example.net",
+		"198.18.0.1/32":   "names: domain:sender.example.net",
+		"198.18.0.2/32":   "blocked",
+		"198.18.0.3/32":   "others: it is an MX host of a local domain (198.18.0.3)",
+		"198.18.0.4/32":   "others: it is an MX host of a local domain (198.18.0.4)",
+		"198.18.0.5/32":   "blocked",
+		"198.18.0.6/32":   "blocked, not checked: [reverse name]",
+		"40.107.0.41/32":  "names: spf:spf.protection.outlook.com",
+		"2001:db8::/64":   "blocked",
 	}
 	start := time.Now()
 	out, _ := h.replay()

@@ -87,8 +87,7 @@ func (r *replay) initEngine() {
 		r.skipKinds[k] = !r.engine.IsOffence(k)
 	}
 
-	rules, notes := allowlist.BaseRules(r.cfg.Allow, r.opts.myNetworks, r.cfg.DNS.Resolvers, r.cfg.Block.IncludePrivate)
-	rules = append(rules, allowlist.RelayRules(r.opts.relayHosts)...)
+	rules, notes := allowlist.BaseRules(r.cfg.Allow, r.opts.trusted, r.cfg.DNS.Resolvers, r.cfg.Block.IncludePrivate)
 	r.baseRules = rules
 	for _, note := range notes {
 		r.notef("%s", note)

@@ -6,10 +6,9 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
-	"slices"
 
 	"github.com/mxshield/mxshield/agent/config"
+	"github.com/mxshield/mxshield/agent/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/enforce/containers"
 	"github.com/mxshield/mxshield/agent/logs/mtaconf"
 )
@@ -39,19 +38,13 @@ func (o *options) readMailServerSettings(ctx context.Context, cfg *config.Config
 	})
 	settings := found.MTA()
 	found.Close()
+	settings.NoLookups = true // a replay has no use for the listeners, and --no-dns forbids lookups
 	o.mailServer = func() mtaconf.DiscoverOptions { return settings }
 
 	o.dnsbls, _ = mtaconf.RejectingDNSBLs(ctx, settings) // a failure of postconf is reported below
-	networks, notes, err := mtaconf.MyNetworks(ctx, settings)
-	o.myNetworks = networks
-	if err != nil && !errors.Is(err, exec.ErrNotFound) {
-		const text = "cannot get mynetworks from Postfix, so those networks are not exempt from blocks: "
-		notes = append(notes, text+err.Error())
-	}
-
-	relayHosts, relayNotes := mtaconf.RelayHosts(ctx, settings)
-	o.relayHosts = relayHosts
-	for _, note := range slices.Concat(notes, relayNotes) {
+	trusted, notes := allowlist.QueryTrustedHosts(ctx, settings)
+	o.trusted = trusted
+	for _, note := range notes {
 		fmt.Fprintf(stderr, "note: %s\n", note)
 	}
 }

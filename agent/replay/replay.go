@@ -62,15 +62,14 @@ type options struct {
 	programs        map[string]string                        // see oldlogs.Opener
 	discoveryErrors []error                                  // reasons why discovery has omitted logs
 
-	startTime  time.Time             // start time of the command; zero means now
-	termWidth  int                   // width of the terminal on standard output; 0 for a file or pipe
-	hasAgent   bool                  // an agent has run on this host
-	mailServer mtaconf.Locator       // where to read the mail server's settings
-	myNetworks []netip.Prefix        // Postfix's mynetworks
-	relayHosts []mtaconf.RelayHost   // the networks that other mail servers trust
-	dnsbls     mtaconf.DNSBLSettings // Postfix's DNSBLs
-	resolver   *resolve.Resolver     // nil disables DNS lookups
-	snapshot   *oldlogs.Snapshot     // lets two replays read the same lines; may be nil
+	startTime  time.Time              // start time of the command; zero means now
+	termWidth  int                    // width of the terminal on standard output; 0 for a file or pipe
+	hasAgent   bool                   // an agent has run on this host
+	mailServer mtaconf.Locator        // where to read the mail server's settings
+	trusted    allowlist.TrustedHosts // the networks and proxies that the mail servers trust
+	dnsbls     mtaconf.DNSBLSettings  // Postfix's DNSBLs
+	resolver   *resolve.Resolver      // nil disables DNS lookups
+	snapshot   *oldlogs.Snapshot      // lets two replays read the same lines; may be nil
 }
 
 // nodeName is the origin of the entries in the block table.

@@ -107,12 +107,14 @@ func NewCore(ctx context.Context, b *Base, observer pipeline.Observer) (*Core, e
 		IncludePrivate: cfg.Block.IncludePrivate,
 		Warnings:       b.Warnings,
 		MTA:            b.Containers.MTA,
+		Proxies:        b.Proxies.Settings,
 		State:          b.State,
 		Table:          b.Table,
 		DNSEntries:     b.DNSAllowlist,
 		OnChange:       func(own, mxs []netip.Addr) { submit(engine.OwnAddrs{Host: own, MX: mxs}) },
 		ExtraRules: []func() []block.Never{
-			c.Cluster.PeerRules, b.Proxies.Rules, b.OwnMXs.Rules, b.NAT64.Rules, b.DNSAllowlist.Rules, exemptions,
+			c.Cluster.PeerRules, b.Proxies.LearnedRules, b.OwnMXs.Rules, b.NAT64.Rules, b.DNSAllowlist.Rules,
+			exemptions,
 		},
 	})
 

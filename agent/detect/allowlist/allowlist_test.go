@@ -19,6 +19,7 @@ import (
 	"github.com/mxshield/mxshield/agent/health"
 	"github.com/mxshield/mxshield/agent/lib/resolve"
 	"github.com/mxshield/mxshield/agent/lib/task/tasktest"
+	"github.com/mxshield/mxshield/agent/logs/mtaconf"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 	"github.com/mxshield/mxshield/agent/store"
 	"github.com/mxshield/mxshield/agent/store/storetest"
@@ -77,6 +78,7 @@ type fixture struct {
 	table    *block.Table
 	warnings *health.Warnings
 	state    *store.Writer
+	proxies  mtaconf.Proxies
 }
 
 func newFixture(t *testing.T, records ...string) *fixture {
@@ -140,6 +142,7 @@ func (f *fixture) newRules(
 		State:          f.state,
 		Warnings:       f.warnings,
 		DNSEntries:     f.newDNSEntries(f.newRegistry()),
+		Proxies:        func() mtaconf.Proxies { return f.proxies },
 		ExtraRules:     others,
 		OnChange:       changed,
 	})
@@ -176,6 +179,7 @@ func checkRules(t *testing.T, when string, rules []block.Never, want string) {
 func TestRefreshPassesRulesToTable(t *testing.T) {
 	f := newFixture(t)
 	f.setMynetworks("45.9.30.0/24 32.0.0.0/4")
+	f.proxies.Trusted = []mtaconf.TrustedProxy{{Prefix: netip.MustParsePrefix("45.9.60.0/24"), Setting: "hosts_proxy"}}
 	cfg := f.parseConfig("allow:\n  - 45.9.20.0/24\ndns: {resolvers: [45.9.40.53]}\n")
 	mx := netip.MustParseAddr("45.9.50.25")
 
@@ -195,6 +199,7 @@ func TestRefreshPassesRulesToTable(t *testing.T) {
 	for prefix, want := range map[string]string{
 		"45.9.20.0/24":  "allowlist entry in config line 2",
 		"45.9.30.0/24":  "Postfix mynetworks",
+		"45.9.60.0/24":  "proxy in hosts_proxy",
 		"45.9.40.53/32": "resolver",
 		"45.9.50.25/32": "MX of example.org",
 		"32.0.0.0/4":    "", // too wide

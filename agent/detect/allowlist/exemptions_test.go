@@ -26,7 +26,7 @@ func TestOwnMXsKeepAddressesWhenPostconfFails(t *testing.T) {
 // Many hosts use their own address or their gateway as the resolver. Its network must stay protected all the same.
 func TestOwnAddressStaysOwnIfItIsTheResolver(t *testing.T) {
 	const includePrivate = false
-	list, _ := BaseRules(nil, nil, nil, includePrivate)
+	list, _ := BaseRules(nil, TrustedHosts{}, nil, includePrivate)
 	want := OwnAddrs(list)
 	if len(want) == 0 {
 		t.Skip("this host has no address")
@@ -34,7 +34,7 @@ func TestOwnAddressStaysOwnIfItIsTheResolver(t *testing.T) {
 
 	allow := []config.Allow{{Prefix: netip.PrefixFrom(want[0], want[0].BitLen())}}
 	resolvers := []netip.AddrPort{netip.AddrPortFrom(want[0], 53)}
-	list, _ = BaseRules(allow, nil, resolvers, includePrivate)
+	list, _ = BaseRules(allow, TrustedHosts{}, resolvers, includePrivate)
 	if got := OwnAddrs(list); !slices.Contains(got, want[0]) {
 		t.Errorf("own addresses = %v, want them to include the resolver %s", got, want[0])
 	}

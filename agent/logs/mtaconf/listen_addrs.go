@@ -19,7 +19,7 @@ import (
 
 const lookupTimeout = 5 * time.Second
 
-var errInContainer = errors.New("the names and addresses inside a container are unknown")
+var errUnknownAddrs = errors.New("the addresses cannot be looked up")
 
 // listenAddrs returns the addresses on which a server that listens on host can be reached from other hosts. The host is
 // an IP address, a host name, the name of an interface, or "all", for which the result is the zero Addr.
@@ -35,8 +35,8 @@ func (o *DiscoverOptions) listenAddrs(ctx context.Context, host string) ([]netip
 	}
 
 	// The host is a name.
-	if o.Container != nil {
-		return nil, errInContainer
+	if o.Container != nil || o.NoLookups {
+		return nil, errUnknownAddrs
 	}
 	addrs, err := o.hostNetwork().lookUp(ctx, host)
 	return reachableAddrs(addrs), err
@@ -51,7 +51,7 @@ func (o *DiscoverOptions) withoutAddrs(addrs, remove []netip.Addr) (rest []netip
 			continue
 		}
 		if o.Container != nil {
-			return nil, errInContainer
+			return nil, errUnknownAddrs
 		}
 
 		ownAddrs, err := o.hostNetwork().allAddrs()

@@ -117,7 +117,7 @@ func checkConfig(ctx context.Context, cfg *config.Config) (mx localMX, risk stri
 	defer resolver.Close()
 
 	// The host's own addresses are among the rules for what is never blocked.
-	rules, _ := allowlist.BaseRules(cfg.Allow, nil, cfg.DNS.Resolvers, cfg.Block.IncludePrivate)
+	rules, _ := allowlist.BaseRules(cfg.Allow, allowlist.TrustedHosts{}, cfg.DNS.Resolvers, cfg.Block.IncludePrivate)
 	classifier := newMXClassifier(cfg.DNS.OwnPrefixes, allowlist.OwnAddrs(rules), allowlist.PeerRules(cfg.Cluster))
 	return classifier.checkSafety(ctx, resolver.Public(), cfg.Ports.MX, cfg.OwnDomains)
 }
