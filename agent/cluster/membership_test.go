@@ -166,7 +166,7 @@ func TestClusterRequestsAreRejectedOnStandaloneNode(t *testing.T) {
 
 // messageOfUnknownKind returns a message of kind 99, which a later version might send.
 func messageOfUnknownKind() []byte {
-	header := []byte{1, 99, 0}
+	header := []byte{replica.WireVersion, 99, 0}
 	return append(header, 1, 2, 3)
 }
 
@@ -177,7 +177,7 @@ func recordOfUnknownKind(mx8 *agenttest.Replica) []byte {
 	now := time.Now()
 	epoch, lastSeq := mx8.Table.LastSeq()
 
-	msg := []byte{1, kindRecords, 0}
+	msg := []byte{replica.WireVersion, kindRecords, 0}
 	msg = appendOrigin(msg, "mx8")
 	msg = binary.BigEndian.AppendUint64(msg, epoch)
 	msg = binary.AppendUvarint(msg, uint64(now.UnixMilli()))             // clock
@@ -195,7 +195,7 @@ func digestWithOrigin(name string) []byte {
 	const kindDigest = 2
 	now := time.Now()
 
-	msg := []byte{1, kindDigest, 0}
+	msg := []byte{replica.WireVersion, kindDigest, 0}
 	msg = append(msg, 0)                                     // flags
 	msg = binary.AppendUvarint(msg, uint64(now.UnixMilli())) // clock
 	msg = appendOrigin(msg, name)
@@ -250,7 +250,7 @@ func TestNodesWithDifferentWireVersionsInteroperate(t *testing.T) {
 		return counters["unknown_kind"] == 1 && counters["unknown_records"] == 1
 	})
 	wantWarning(t, mx2, "skipped 2 cluster messages or entries of a type that this version does not support; "+
-		"upgrade this agent")
+		"upgrade the nodes for which `mxshieldctl peers` shows an older version")
 	if w := mx2.Status().Warnings; len(w) != 1 {
 		t.Errorf("warnings after unknown messages = %q, want exactly one", w)
 	}

@@ -62,8 +62,8 @@ func (c *Cluster) addWarnings(report *control.Peers, stats *replica.Stats, warni
 	n := stats.UnknownVersion + stats.UnknownKind + stats.UnknownRecords
 	if c.skipped.hasGrownRecently(n, time.Now()) {
 		skipped := hint.Count(n, "cluster message or entry", "cluster messages or entries")
-		warnings["cluster unknown"] = "skipped " + skipped +
-			" of a type that this version does not support; upgrade this agent"
+		warnings["cluster unknown"] = "skipped " + skipped + " of a type that this version does not support; " +
+			"upgrade the nodes for which `mxshieldctl peers` shows an older version"
 	}
 }
 
