@@ -33,9 +33,6 @@ func (c *Cluster) encodeLocalMeta() []byte {
 		sentAlerts:   c.sentAlerts,
 		features:     c.condition,
 	}
-	if c.opts.Query != nil {
-		m.features |= featureQuery
-	}
 	if c.opts.DryRun {
 		m.features |= featureDryRun
 	}

@@ -25,7 +25,7 @@ type nodeMeta struct {
 	keys         []KeyID  // keys that the member holds, active key first
 	version      string   // agent version
 	sentAlerts   []uint32 // IDs of the alerts that the member has sent to the operator; nil if it sends none
-	features     byte     // featureQuery and the other flags
+	features     byte     // featureDryRun and the other flags
 }
 
 const (
@@ -43,7 +43,7 @@ const (
 	tagSentAlerts  = 1
 	tagFeatures    = 2
 
-	featureQuery    = 1 << 0 // the node answers Cluster.Query; a peer may send no query without this flag
+	// Bit 0 of the features must not be used again.
 	featureDryRun   = 1 << 1 // the node enforces no blocks
 	featureOff      = 1 << 2 // an operator has switched filtering off
 	featureWarnings = 1 << 3 // the node's status has warnings

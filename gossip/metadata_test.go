@@ -141,7 +141,7 @@ func FuzzMeta(f *testing.F) {
 
 func TestMetadataFeatureFlagsRoundTrip(t *testing.T) {
 	for _, alerts := range [][]uint32{nil, {}, {7, 8}} {
-		meta := nodeMeta{wireVersions: Wire{1, 3}, sentAlerts: alerts, features: featureQuery}
+		meta := nodeMeta{wireVersions: Wire{1, 3}, sentAlerts: alerts, features: featureDryRun}
 		wantParsedMeta(t, meta.encode(), meta)
 	}
 }

@@ -72,10 +72,6 @@ type peerAnswer struct {
 	Whole  bool        `json:"whole,omitempty"`
 
 	ByMailbox bool `json:"by_mailbox,omitempty"` // the events tell the requested mailbox from others
-
-	// These fields are only sent. Without them, a peer may assume that this node cannot search for clients or servers.
-	ByClient bool `json:"by_client,omitempty"`
-	ByServer bool `json:"by_server,omitempty"`
 }
 
 // A peerEvent is the last acceptance or the last rejection of mail from one source.
@@ -174,7 +170,7 @@ func encodeLeading(count int, message func(n int) any) []byte {
 	}
 }
 
-var invalidQueryAnswer = peerAnswer{Error: "peer cannot parse the request", ByClient: true}
+var invalidQueryAnswer = peerAnswer{Error: "peer cannot parse the request"}
 
 // search returns one answer for each query.
 func (r *Responder) search(ctx context.Context, requested []peerQuery) []peerAnswer {
@@ -233,13 +229,7 @@ func (r *Responder) parseQuery(requested *peerQuery) (q Query, isValid bool) {
 
 // answer converts the result of a query into the answer for the peer.
 func (r *Responder) answer(q *Query, found *Result) peerAnswer {
-	answer := peerAnswer{
-		Since:     found.SearchedSince,
-		Whole:     found.Complete,
-		ByClient:  true,
-		ByMailbox: q.isHashed,
-		ByServer:  true,
-	}
+	answer := peerAnswer{Since: found.SearchedSince, Whole: found.Complete, ByMailbox: q.isHashed}
 	if len(found.Unsearchable) > 0 || len(found.ReadErrors) > 0 {
 		answer.Error = "peer reads a log that cannot be searched"
 	} else if found.HasUnknownServer {

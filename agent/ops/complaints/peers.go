@@ -44,8 +44,6 @@ type peerRequest struct {
 }
 
 type peerResponse struct {
-	// Supported is always true, and is only sent. A peer may discard a response without it.
-	Supported bool      `json:"complaints_supported"`
 	Suspended bool      `json:"suspended,omitempty"` // the node has suspended the peer, and ignored its request
 	Outcomes  []outcome `json:"outcomes,omitempty"`  // of those complaints in Verify that are complete
 	Tally     nodeTally `json:"tally,omitzero"`      // answers Client
@@ -132,7 +130,7 @@ func (in *Inbox) AnswerPeer(peer string, encoded []byte) ([]byte, bool) {
 		return nil, false
 	}
 
-	response := peerResponse{Supported: true}
+	var response peerResponse
 	switch {
 	case slices.Contains(in.opts.Table.Suspended(), peer):
 		response.Suspended = true

@@ -53,9 +53,9 @@ var incidentLabels = map[string]string{
 	control.CaseComplaint:  "a complaint about its mail",
 }
 
-// localIncidents returns this node's incidents about the accounts with a wanted key. The result is never nil.
+// localIncidents returns this node's incidents about the accounts with a wanted key.
 func (s *Service) localIncidents(isWanted func(key string) bool) []incident {
-	list := []incident{}
+	var list []incident
 	for _, c := range s.Logins.CasesNeedingAttention(isWanted) {
 		in := incident{
 			Kind:      c.Kind,

@@ -35,8 +35,7 @@ type loginResponse struct {
 	// OnlyFailing is like Failing, for a name that has not logged in. It is no sign that the name is an account.
 	OnlyFailing []netip.Prefix `json:"only_failing,omitempty"`
 
-	// Incidents is empty if there are none. A peer may take null to mean that this node cannot report incidents.
-	Incidents []incident `json:"incidents"`
+	Incidents []incident `json:"incidents,omitempty"`
 }
 
 // AnswerLoginRequest returns the response to a peer's request about a login name. It returns false if the request is
