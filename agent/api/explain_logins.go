@@ -88,7 +88,7 @@ func (ex *Explainer) suspectLogins(ctx context.Context, client netip.Addr, since
 		query.Names = append(query.Names, ex.opts.Logins.HashKey(login.Login))
 	}
 
-	// A peer that does not know the query takes the request for one about blocks.
+	// A peer ignores a request that has only Logins; see BlockRequest.IsZero.
 	request := cluster.BlockRequest{Prefixes: []netip.Prefix{netip.PrefixFrom(client, client.BitLen())}, Logins: query}
 	var earlier []accounts.LoginHash
 	for _, reply := range ex.opts.Cluster.Ask(ctx, request) {

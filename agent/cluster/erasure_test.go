@@ -214,8 +214,8 @@ func TestErasureFailsOnPeerWithoutSupportAndSendsNoName(t *testing.T) {
 	mx1.Await("the peer has joined", func() bool { return mx1.Status().Cluster.Alive == 1 && len(old.Peers()) == 1 })
 
 	failure := mustFailToForget(t, mx1, "yorick@example.org")
-	wantContains(t, "error", failure.Text, "may remain on old (it does not support requests to erase an account)")
-	wantContains(t, "hint", failure.Hint, "on old, upgrade")
+	wantContains(t, "error", failure.Text, "may remain on old (its response is malformed)")
+	wantContains(t, "hint", failure.Hint, "on old, check the agent's version")
 	if sent := requests.String(); sent == "" || strings.Contains(sent, "yorick") {
 		t.Errorf("the requests are %q, want one without the name", sent)
 	}

@@ -62,7 +62,7 @@ func (c *Cluster) forgetEverywhere(user, name string) (string, error) {
 	msg := "node " + name + " forgotten"
 	if len(unconfirmed) > 0 {
 		msg += "; NOT confirmed by " + hint.List(unconfirmed) +
-			": repeat the command when they are running, upgraded and no longer show it as alive"
+			": repeat the command when they are running and no longer show it as alive"
 	}
 	if len(listing) > 0 {
 		msg += "; cluster.peers still lists it on " + hint.List(listing) +
