@@ -75,8 +75,7 @@ func TestFindMessagesRejectsForgedQueueIDs(t *testing.T) {
 		in := writeLogInput(t, text)
 
 		// Search for every word of the log that could be a queue ID, except the real ones.
-		words := strings.FieldsFunc(text, func(c rune) bool { return !idBytes[byte(c)] })
-		for _, word := range words {
+		for _, word := range plainWord.FindAllString(text, -1) {
 			word = strings.Trim(word, ":.")
 			isRealID := word == proxiedID || strings.HasPrefix(word, queueIDs[name]) // OpenSMTPD's evpid starts with it
 			if isRealID || len(word) < minIDLength {
