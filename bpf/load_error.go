@@ -8,6 +8,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/mxshield/mxshield/agent/lib/hint"
 	"github.com/mxshield/mxshield/bpf/internal/kernel"
 	"github.com/mxshield/mxshield/bpf/internal/nic"
 )
@@ -28,6 +29,9 @@ var (
 
 const otherAgentHint = "the other agent uses a different pin directory, and its filter stays when it stops; " +
 	"run `mxshieldctl off` with its --pins or --dir (`sudo mxshieldctl status` shows the latter)"
+
+// withHint attaches a hint to err. Unlike hint.Add, it overrides a hint that err already has.
+func withHint(err error, text string) error { return &hint.Error{Err: err, Hint: text} }
 
 // A modeError is an error whose hint recommends `attach: auto`. fallbackNote omits that hint, because it is used when
 // the mode is already Auto.
@@ -122,7 +126,7 @@ func fallbackNote(errs []error) string {
 
 	text := errs[0].Error()
 	_, recommendsAuto := errors.AsType[modeError](errs[0])
-	if h, ok := errors.AsType[*HintError](errs[0]); ok && !recommendsAuto {
+	if h, ok := errors.AsType[*hint.Error](errs[0]); ok && !recommendsAuto {
 		text += " (" + h.Hint + ")"
 	}
 	return text
