@@ -1,5 +1,6 @@
-// Package complaints processes spam complaints and feedback loop reports. It parses them, looks up the message in the
-// mail log (inbox.go), and counts the complaints per source. A complaint counts only if the log confirms the message.
+// Package complaints processes spam complaints and feedback loop reports. An Inbox parses and queues them (intake.go),
+// and looks up each message in the mail log (verify.go). If the log confirms the message, a complaint counts against
+// its source (count_verified.go), and a report opens an incident (feedback.go).
 //
 //	input -> header and MIME parts (mime.go) -> client in the Received fields (parse.go) -> counter.go
 //
