@@ -93,6 +93,19 @@ func (t *Table) CoveringEntries(p netip.Prefix) []Entry {
 	return list
 }
 
+// IgnoredCoveringEntries returns those of the CoveringEntries of p that this node ignores, each with the reason.
+func (t *Table) IgnoredCoveringEntries(p netip.Prefix) (list []Listed) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	for _, id := range t.records.allCoveringRecords(newPrefixKey(p)) {
+		if reason := t.origins.ignoreReason(t.records.at(id)); reason != "" {
+			list = append(list, Listed{Entry: t.records.entry(id), Ignored: reason})
+		}
+	}
+	return list
+}
+
 // CoveringBlocks returns the blocks among the CoveringEntries of p that have not expired and are not cancelled for p.
 // It includes those that are overridden or ignored on this node, but not a feed that exempts p as a known sender.
 func (t *Table) CoveringBlocks(p netip.Prefix, now time.Time) []Entry {

@@ -102,6 +102,9 @@ func OpenForStatus(stateDir, pins string) (*Agent, error) {
 	return a, nil
 }
 
+// Node returns the name of this host, which is the Origin of its entries.
+func (a *Agent) Node() string { return a.node }
+
 // Close closes the state file and the BPF maps.
 func (a *Agent) Close() {
 	if a.state != nil {

@@ -26,6 +26,12 @@ func (t *Tracker) DescribeRejection(a netip.Addr) string {
 	return text + t.describeLimits(&source, zones)
 }
 
+// DescribeRejectionBriefly is like DescribeRejection, but does not tell why the rejections have caused no block.
+func (t *Tracker) DescribeRejectionBriefly(a netip.Addr) string {
+	source, name, _ := t.lastRejection(a)
+	return source.describe(name)
+}
+
 // WhyNotBlocked tells why the rejections of a source that is not blocked have caused no block, and returns the time of
 // the last one. It returns "" if there were none, or if the MTA has accepted the source since. t may be nil.
 func (t *Tracker) WhyNotBlocked(a netip.Addr, isKnownClient bool) (reason string, last time.Time) {
@@ -65,6 +71,28 @@ func (t *Tracker) WhyNotBlocked(a netip.Addr, isKnownClient bool) (reason string
 		text += ", but only a new rejection can cause a block"
 	}
 	return text, last
+}
+
+// RejectingList returns the DNSBL because of which the MTA last rejected a client permanently, the time of that
+// rejection, and whether the MTA has accepted the client since. The name has no access key, and is empty if the list is
+// unknown. The time is zero if the Tracker remembers no such rejection, or if its text mentions no DNSBL.
+func (t *Tracker) RejectingList(a netip.Addr) (name string, at time.Time, isAcceptedSince bool) {
+	source, name, zones := t.lastRejection(a)
+	isSuperseded := source.accepted && source.lastLogged > source.lastRejected // as by a deferral
+	if source.sessionCount == 0 || isSuperseded || source.last.isUnexplained() {
+		return "", time.Time{}, false
+	}
+
+	if name == "" && len(zones) == 1 {
+		name = zones[0]
+	}
+	return name, time.Unix(source.lastRejected, 0), source.accepted
+}
+
+// IsUnexplained reports whether the last rejection of a client that the Tracker remembers mentions no DNSBL.
+func (t *Tracker) IsUnexplained(a netip.Addr) bool {
+	source, _, _ := t.lastRejection(a)
+	return source.last.isUnexplained()
 }
 
 // lackIPv6 reports whether none of the given lists is queried for IPv6 addresses.
