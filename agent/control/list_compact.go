@@ -14,8 +14,9 @@ import (
 )
 
 // This file implements the compact form of a List, which mxshieldctl requests because encoding and decoding JSON would
-// take most of the time of a long list. The form is not part of the public API. Any change but a new flag needs a new
-// media type, so that programs of different versions use JSON.
+// take most of the time of a long list. With encoding/gob, an export takes about a third more CPU time. The form is not
+// part of the public API. Any change but a new flag needs a new media type, so that programs of different versions use
+// JSON.
 //
 // A response is a sequence of rows, an empty row, and the List without its entries in JSON. Rows and texts start with
 // their length, and numbers are varints. A text that equals that of the previous row is replaced by a single byte.
