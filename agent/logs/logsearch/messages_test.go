@@ -179,6 +179,23 @@ Dec 23 10:13:01 mx1 postfix/qmgr[8]: 4Xk1ZW2cJi: from=<joe@other.example>, size=
 	}
 }
 
+// The line with the login can be in an older block than the one with the Message-ID.
+func TestResolvedQueueIDMakesBlockRelevant(t *testing.T) {
+	const id = "20261223101200.17@ours.example"
+	older := []byte("Dec 23 10:12:00 mx1 postfix/pickup[7]: 4Xk1ZW2cJh: uid=33 from=<anna@ours.example>")
+	newer := []byte("Dec 23 10:12:00 mx1 postfix/cleanup[9]: 4Xk1ZW2cJh: message-id=<" + id + ">")
+
+	s := newMessageSearch([]Message{{MessageID: id}})
+	if s.isRelevant(older) {
+		t.Error("the older block is relevant before the queue ID is known")
+	}
+
+	s.resolveMessageIDs(func(yield func([]byte, time.Time) bool) { yield(newer, testDay) })
+	if !s.isRelevant(older) {
+		t.Error("the older block is not relevant, although it has the queue ID")
+	}
+}
+
 func TestFindMessagesHandlesThousandsInOnePass(t *testing.T) {
 	var text strings.Builder
 	var messages []Message
