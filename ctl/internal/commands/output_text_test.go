@@ -93,6 +93,7 @@ func TestWhyDoesNotRepeatSummaryAsWarning(t *testing.T) {
 		Words:    "192.0.2.7 would be BLOCKED; filtering is OFF",
 		Warnings: []string{"filtering is OFF", "cannot read the block history"},
 	}
+	w.Headline = w.Words
 	w.PassReason = w.Warnings[0]
 
 	for _, printWhy := range []func(*terminal, *control.Why){printWhyShort, printWhyLong} {
