@@ -169,8 +169,7 @@ func (p *Pipeline) startQueriesLocked(e *maillog.Event, now time.Time) {
 // observeEventLocked counts an event and shows it to the components that watch the log, before it is scored. It also
 // keeps the line as a sample for its source.
 func (p *Pipeline) observeEventLocked(line []byte, e *maillog.Event, now time.Time) {
-	isPendingMarker := e.Kind == maillog.Recipient && e.Pending != 0 && e.User == 0
-	if !isPendingMarker && !p.parser.IsPlaceholder() {
+	if !e.IsPendingMarker() && !p.parser.IsPlaceholder() {
 		p.eventCounts[e.MTA][e.Kind] += uint64(e.Count)
 	}
 

@@ -99,8 +99,7 @@ func (r *replay) handleLine(line *oldlogs.Line) bool {
 		return false
 	}
 
-	isPendingMarker := e.Kind == maillog.Recipient && e.Pending != 0 && e.User == 0
-	if !isPendingMarker && !isPlaceholder {
+	if !e.IsPendingMarker() && !isPlaceholder {
 		r.eventCount++
 	}
 	if r.opts.printEvents {

@@ -163,7 +163,7 @@ func (l *Ledger) CountHits(e *maillog.Event) int16 {
 	}
 
 	hits := e.Pending
-	if e.Kind == maillog.Recipient && (e.User != 0 || e.Pending == 0) {
+	if e.Kind == maillog.Recipient && !e.IsPendingMarker() {
 		hits++
 	}
 	if l.Awaited > 0 && e.Kind != maillog.Delivered && e.Pending >= 0 {
