@@ -34,7 +34,8 @@ const minTruncatedCourierLen = 511 - len("DEBUG: ")
 
 // A courierDaemonLog is the parser state for one IMAP or POP3 daemon on one host in one log.
 type courierDaemonLog struct {
-	lastLineMaybeSplit bool // the logger may have split the last line, so the next one may be its remainder
+	// LastLineMaybeSplit is set if the logger may have split the last line, so the next one may be its remainder.
+	LastLineMaybeSplit bool `json:"split,omitzero"`
 	logsConnections    bool // the daemon logs "Connection" lines
 }
 
@@ -55,11 +56,11 @@ func (p *courierParser) parseMailboxLine(h *header, tag []byte, e *Event) bool {
 	}
 
 	daemon := p.daemons.Touch(daemonKey, maxSessions)
-	startIsTrusted := !daemon.lastLineMaybeSplit
-	daemon.lastLineMaybeSplit = len(msg)+h.trimmedSpaces >= minTruncatedCourierLen
+	startIsTrusted := !daemon.LastLineMaybeSplit
+	daemon.LastLineMaybeSplit = len(msg)+h.trimmedSpaces >= minTruncatedCourierLen
 
 	switch {
-	case daemon.lastLineMaybeSplit:
+	case daemon.LastLineMaybeSplit:
 		return false
 
 	case hasPrefix(msg, "LOGIN"):
@@ -67,8 +68,8 @@ func (p *courierParser) parseMailboxLine(h *header, tag []byte, e *Event) bool {
 
 	case hasPrefix(msg, "Connection, ip=["):
 		addr, port, rest, ok := parseCourierAddrPort(msg[len("Connection, "):])
-		daemon.lastLineMaybeSplit = !ok || len(rest) > 0
-		if daemon.lastLineMaybeSplit || !startIsTrusted {
+		daemon.LastLineMaybeSplit = !ok || len(rest) > 0
+		if daemon.LastLineMaybeSplit || !startIsTrusted {
 			return false
 		}
 
@@ -80,10 +81,10 @@ func (p *courierParser) parseMailboxLine(h *header, tag []byte, e *Event) bool {
 
 	case hasPrefix(msg, "Disconnected, ip=["):
 		addr, _, rest, ok := parseCourierAddrPort(msg[len("Disconnected, "):])
-		daemon.lastLineMaybeSplit = !ok || !endsOrContinuesWith(rest, ", time=")
+		daemon.LastLineMaybeSplit = !ok || !endsOrContinuesWith(rest, ", time=")
 		e.Kind = Disconnect
 		e.Source = addr
-		return startIsTrusted && !daemon.lastLineMaybeSplit
+		return startIsTrusted && !daemon.LastLineMaybeSplit
 	}
 	return false
 }
@@ -96,7 +97,7 @@ func (p *courierParser) parseMailboxLine(h *header, tag []byte, e *Event) bool {
 // The client controls U but nothing after it. The last ip= is therefore used, and only known fields may follow it.
 // startIsTrusted is false if this line may be the remainder of the previous one.
 func (p *courierParser) parseLogin(tag, msg []byte, daemon *courierDaemonLog, startIsTrusted bool, e *Event) bool {
-	daemon.lastLineMaybeSplit = true // until the line proves to be complete
+	daemon.LastLineMaybeSplit = true // until the line proves to be complete
 	failed := hasPrefix(msg, "LOGIN FAILED, ")
 	if !failed && !hasPrefix(msg, "LOGIN, user=") {
 		return false
@@ -125,7 +126,7 @@ func (p *courierParser) parseLogin(tag, msg []byte, daemon *courierDaemonLog, st
 		}
 	}
 
-	daemon.lastLineMaybeSplit = false
+	daemon.LastLineMaybeSplit = false
 	if !startIsTrusted {
 		return false
 	}

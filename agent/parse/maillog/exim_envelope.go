@@ -12,15 +12,16 @@ package maillog
 
 // eximEnvelope follows the lines after the latest deferred message.
 type eximEnvelope struct {
-	deferral  Event  // event for each further recipient; its Kind is None if no list is being read
-	logID     uint32 // log that has the deferral
-	linesRead int
+	// Deferral is the event for each further recipient; its Kind is None if no list is being read.
+	Deferral  Event  `json:"deferral,omitzero"`
+	LogID     uint32 `json:"log,omitzero"` // log that has the deferral
+	LinesRead int    `json:"lines,omitzero"`
 }
 
 // begin starts to read the envelope of the deferred message in e.
 func (v *eximEnvelope) begin(logID uint32, e *Event) {
-	*v = eximEnvelope{logID: logID}
-	v.deferral = Event{
+	*v = eximEnvelope{LogID: logID}
+	v.Deferral = Event{
 		Kind:               Other,
 		Source:             e.Source,
 		Time:               e.Time,
@@ -35,31 +36,31 @@ func (v *eximEnvelope) begin(logID uint32, e *Event) {
 // parseEnvelopeLine parses a line without a header. It fills e for each recipient of a deferred message but the first.
 func (p *eximParser) parseEnvelopeLine(line []byte, logID uint32, e *Event) bool {
 	envelope := &p.envelope
-	if envelope.deferral.Kind == None || envelope.logID != logID {
+	if envelope.Deferral.Kind == None || envelope.LogID != logID {
 		return false
 	}
 
-	envelope.linesRead++
+	envelope.LinesRead++
 	address, isRecipient := cutPrefix(line, "    <")
 	switch {
-	case envelope.linesRead == 1 && hasPrefix(line, "Envelope-from: <"):
+	case envelope.LinesRead == 1 && hasPrefix(line, "Envelope-from: <"):
 		return false
-	case envelope.linesRead == 2 && hasPrefix(line, "Envelope-to: <"):
+	case envelope.LinesRead == 2 && hasPrefix(line, "Envelope-to: <"):
 		return false
-	case envelope.linesRead <= 2, !isRecipient && !hasPrefix(line, "    ..."):
-		envelope.deferral.Kind = None
+	case envelope.LinesRead <= 2, !isRecipient && !hasPrefix(line, "    ..."):
+		envelope.Deferral.Kind = None
 		return false
 	}
 
 	// The dots stand for one more recipient, which needs a name so that a retry of the message is recognized.
-	recipient := ^envelope.deferral.OrigRecipient
+	recipient := ^envelope.Deferral.OrigRecipient
 	if isRecipient {
 		recipient = p.relayRecipientHash(untilClosingAngle(address))
 	}
-	envelope.deferral.OrigRecipient = recipient
+	envelope.Deferral.OrigRecipient = recipient
 
 	p.step = sessionStep{}
-	*e = envelope.deferral
+	*e = envelope.Deferral
 	p.holder.reduceDebt(e.Source, repaidPerRecipient)
 	return true
 }

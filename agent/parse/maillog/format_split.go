@@ -16,9 +16,9 @@ import (
 // remainder looks like any other line, so the line after a long one counts only if it is about the same client. Forging
 // such a line gains nothing, whereas skipping it would let a client hide behind long lines.
 type splitGuard struct {
-	active  bool       // the previous line was long enough to have been split
-	client  netip.Addr // client of that line; zero if it is unknown
-	program uint64     // hash of its syslog tag; 0 if it has none
+	Active  bool       `json:"active,omitzero"`  // the previous line was long enough to have been split
+	Client  netip.Addr `json:"client,omitzero"`  // client of that line; zero if it is unknown
+	Program uint64     `json:"program,omitzero"` // hash of its syslog tag; 0 if it has none
 }
 
 // admit reports whether a line can be attributed to source, which is zero if the line did not match a pattern. It also
@@ -26,7 +26,7 @@ type splitGuard struct {
 func (g *splitGuard) admit(h *header, match *format.Match, source netip.Addr) bool {
 	hasSource := source.IsValid()
 	isLong := len(h.msg) > maxUntruncatedLen
-	if !g.active && !isLong {
+	if !g.Active && !isLong {
 		return hasSource
 	}
 
@@ -36,21 +36,21 @@ func (g *splitGuard) admit(h *header, match *format.Match, source netip.Addr) bo
 	}
 
 	// A line that a client cannot imitate is no remainder, even if it follows a long line.
-	isGenuine := hasSource && program != 0 && program == g.program && match.IsInimitable()
-	if g.active && !isGenuine {
-		g.active = isLong // a line can be split more than once
+	isGenuine := hasSource && program != 0 && program == g.Program && match.IsInimitable()
+	if g.Active && !isGenuine {
+		g.Active = isLong // a line can be split more than once
 		earnsCredit := Kind(match.Kind) == Delivered || Kind(match.Kind) == AuthSuccess ||
 			match.Step == format.AcceptedRecipient
-		return hasSource && source == g.client && !earnsCredit
+		return hasSource && source == g.Client && !earnsCredit
 	}
 
-	*g = splitGuard{active: isLong, client: source, program: program}
+	*g = splitGuard{Active: isLong, Client: source, Program: program}
 
 	// If no pattern describes a long line, its first address is taken as its client. The client may have supplied that
 	// address, so this is not done if a syslog daemon may really have split the line.
 	mayBeSplitBySyslog := program != 0 && isSyslogLimit(h.msg)
 	if isLong && !match.Started && !mayBeSplitBySyslog {
-		g.client = firstAddr(h.msg[:maxUntruncatedLen])
+		g.Client = firstAddr(h.msg[:maxUntruncatedLen])
 	}
 	return hasSource
 }
@@ -95,8 +95,8 @@ func (s *logStream) restrictTo(patterns format.Patterns) {
 
 // An unconfirmedEvent is the event of a line that may continue after a line break; see deferUntilConfirmed.
 type unconfirmedEvent struct {
-	key  uint64 // hash of the event's source and kind; 0 if there is no such event
-	line uint64 // number of the line in its log
+	Key  uint64 `json:"key,omitzero"`  // hash of the event's source and kind; 0 if there is no such event
+	Line uint64 `json:"line,omitzero"` // number of the line in its log
 }
 
 // confirmedEventSeconds is how long a confirmed event waits for the client's next one.
@@ -112,7 +112,7 @@ const confirmedEventSeconds = 7 * 24 * 3600
 // other two.
 func (p *formatParser) deferUntilConfirmed(stream *logStream, e *Event) {
 	key := p.addrKey(e.Source, uint64(e.Kind))
-	stream.unconfirmed = unconfirmedEvent{key: key, line: stream.lineCount}
+	stream.Unconfirmed = unconfirmedEvent{Key: key, Line: stream.LineCount}
 
 	if _, ok := p.confirmed.take(key, e.Time); !ok {
 		e.Kind = None
@@ -121,8 +121,8 @@ func (p *formatParser) deferUntilConfirmed(stream *logStream, e *Event) {
 
 // confirmPreviousLine records that the current line is not the remainder of the previous one.
 func (p *formatParser) confirmPreviousLine(stream *logStream, now time.Time) {
-	previous := stream.unconfirmed
-	if previous.key != 0 && previous.line+1 == stream.lineCount {
-		p.confirmed.add(previous.key, netip.Addr{}, now)
+	previous := stream.Unconfirmed
+	if previous.Key != 0 && previous.Line+1 == stream.LineCount {
+		p.confirmed.add(previous.Key, netip.Addr{}, now)
 	}
 }

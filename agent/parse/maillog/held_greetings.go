@@ -24,8 +24,8 @@ func (holder *eventHolder) holdGreeting(h *header, e *Event) {
 // postscreen_greet_action = ignore, smtpd continues postscreen's session, but does not log its port.
 func (holder *eventHolder) passGreetingToSMTPD(h *header, e *Event) {
 	for held := range holder.queue.undecided(e.Source) {
-		if held.event.Kind == Pregreet && held.smtpdSession == noSession {
-			held.smtpdSession = holder.sessionOf(h, e)
+		if held.Event.Kind == Pregreet && held.SMTPDSession == noSession {
+			held.SMTPDSession = holder.sessionOf(h, e)
 			return
 		}
 	}
@@ -33,7 +33,7 @@ func (holder *eventHolder) passGreetingToSMTPD(h *header, e *Event) {
 
 // isHarmlessGreeting reports whether held is a greeting that does not count if its session ends with the given step.
 func (held *heldEvent) isHarmlessGreeting(end stepKind) bool {
-	switch held.reason {
+	switch held.Reason {
 	case heldGreeting:
 		return end == stepQuit
 	case heldWizardGreeting:

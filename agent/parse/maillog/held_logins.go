@@ -34,7 +34,10 @@ const (
 )
 
 // A nameKey identifies a login name. The zero value means that the name is unknown.
-type nameKey struct{ local, domain uint64 }
+type nameKey struct {
+	Local  uint64 `json:"local,omitzero"`
+	Domain uint64 `json:"domain,omitzero"`
+}
 
 func (holder *eventHolder) nameKey(login []byte) nameKey {
 	local, domain := splitAddress(login)
@@ -45,8 +48,8 @@ func (k nameKey) isUnknown() bool { return k == nameKey{} }
 
 // matches reports whether two names are the same account. A backend may remove the domain or add a default one.
 func (k nameKey) matches(o nameKey) bool {
-	domainsMatch := k.domain == o.domain || k.domain == 0 || o.domain == 0
-	return k.local == o.local && domainsMatch
+	domainsMatch := k.Domain == o.Domain || k.Domain == 0 || o.Domain == 0
+	return k.Local == o.Local && domainsMatch
 }
 
 // challengeMechanisms are parts of the names of the SASL mechanisms that send no password.
@@ -56,18 +59,18 @@ var challengeMechanisms = []string{"cram", "digest", "ntlm", "spa", "gss", "oaut
 // line has none.
 func (holder *eventHolder) recordLogin(e *Event, name nameKey) {
 	holder.recentLogins.Put(holder.addrKey(e.Source, noName), e.Time.Unix(), maxRecentLogins)
-	holder.recentLogins.Put(holder.addrKey(e.Source, name.local), e.Time.Unix(), maxRecentLogins)
+	holder.recentLogins.Put(holder.addrKey(e.Source, name.Local), e.Time.Unix(), maxRecentLogins)
 }
 
 // lastLogin returns the Unix time of the last login of a name from the source of e, and reports whether it is recent.
 func (holder *eventHolder) lastLogin(e *Event, name nameKey) (at int64, isRecent bool) {
-	at, ok := holder.recentLogins.Get(holder.addrKey(e.Source, name.local))
+	at, ok := holder.recentLogins.Get(holder.addrKey(e.Source, name.Local))
 	return at, ok && e.Time.Unix()-at <= recentLoginSeconds
 }
 
 // observeFailure reports whether a failed login is held or dropped.
 func (holder *eventHolder) observeFailure(h *header, e *Event) bool {
-	isBackend := e.MTA == Dovecot && h.loginReport.reporter != reporterServer
+	isBackend := e.MTA == Dovecot && h.loginReport.Reporter != reporterServer
 	switch {
 	case isBackend && holder.excusesBackendFailure(h, e), !isBackend && holder.excuseServerFailure(e):
 		e.Fault = ServerFault
@@ -100,16 +103,16 @@ func (holder *eventHolder) observeBackendFailure(h *header, e *Event) bool {
 	// Compare the failure with the earlier ones of its session.
 	for held := range holder.queue.undecided(e.Source) {
 		switch {
-		case held.session == noSession || held.session != holder.step.session: // another session
-		case held.name.local != name.local: // the client has failed with the earlier name, or it would not try another
+		case held.Session == noSession || held.Session != holder.step.session: // another session
+		case held.Name.Local != name.Local: // the client has failed with the earlier name, or it would not try another
 			holder.queue.confirm(held, e.Time)
-		case held.report.reporter == h.loginReport.reporter && held.report.database != h.loginReport.database:
+		case held.Report.Reporter == h.loginReport.Reporter && held.Report.Database != h.loginReport.Database:
 			return true // another backend rejects the same attempt
 		}
 	}
 
 	held := holder.hold(h, e, heldBackendFailure, delay)
-	held.name = name
+	held.Name = name
 	return true
 }
 
@@ -126,10 +129,10 @@ func (holder *eventHolder) observeServerFailure(h *header, e *Event) bool {
 	// The failure counts at once, and so do those that led to it.
 	confirmedAny := false
 	for held := range holder.queue.undecided(e.Source) {
-		isOfSession := session != noSession && held.session == session
+		isOfSession := session != noSession && held.Session == session
 		if isOfSession || held.isBackendFailureOf(name, holder.step.session) {
-			held.session = cmp.Or(held.session, session)
-			held.mechanism = cmp.Or(held.mechanism, holder.userHash(holder.step.mechanism))
+			held.Session = cmp.Or(held.Session, session)
+			held.Mechanism = cmp.Or(held.Mechanism, holder.userHash(holder.step.mechanism))
 			holder.queue.confirm(held, e.Time)
 			confirmedAny = true
 		}
@@ -149,12 +152,12 @@ func (holder *eventHolder) observeServerFailure(h *header, e *Event) bool {
 func (holder *eventHolder) isRetry(client netip.Addr, session uint64, name nameKey) bool {
 	mechanism := holder.userHash(holder.step.mechanism)
 	for held := range holder.queue.undecided(client) {
-		if session == noSession || held.session != session || !held.isServerFailure() {
+		if session == noSession || held.Session != session || !held.isServerFailure() {
 			continue
 		}
 
-		nameChanged := !held.name.isUnknown() && !name.isUnknown() && !held.name.matches(name)
-		if held.mechanism == mechanism || nameChanged {
+		nameChanged := !held.Name.isUnknown() && !name.isUnknown() && !held.Name.matches(name)
+		if held.Mechanism == mechanism || nameChanged {
 			return true
 		}
 	}
@@ -179,27 +182,27 @@ func (holder *eventHolder) serverFailureReason(e *Event, name nameKey) holdReaso
 // holdServerFailure holds a server's report, and ties the backends' lines for the same attempt to it.
 func (holder *eventHolder) holdServerFailure(h *header, e *Event, reason holdReason, name nameKey) {
 	failure := holder.hold(h, e, reason, holdTime)
-	failure.name = name
+	failure.Name = name
 
 	for held := range holder.queue.undecided(e.Source) {
-		if held.session == noSession && held.isBackendFailureOf(name, noSession) {
-			held.reason = reason
-			held.session = failure.session
-			held.mechanism = failure.mechanism
+		if held.Session == noSession && held.isBackendFailureOf(name, noSession) {
+			held.Reason = reason
+			held.Session = failure.Session
+			held.Mechanism = failure.Mechanism
 			holder.queue.postpone(held, failure)
 		}
 	}
 }
 
 func (held *heldEvent) isServerFailure() bool {
-	return held.reason == heldChallengeFailure || held.reason == heldUserFailure
+	return held.Reason == heldChallengeFailure || held.Reason == heldUserFailure
 }
 
 // isBackendFailureOf reports whether held is a backend's rejection of a name. Lines with different Dovecot sessions do
 // not match.
 func (held *heldEvent) isBackendFailureOf(name nameKey, dovecotSession uint64) bool {
-	sessionsDiffer := held.session != noSession && dovecotSession != noSession && held.session != dovecotSession
-	return held.reason == heldBackendFailure && held.name.matches(name) && !sessionsDiffer
+	sessionsDiffer := held.Session != noSession && dovecotSession != noSession && held.Session != dovecotSession
+	return held.Reason == heldBackendFailure && held.Name.matches(name) && !sessionsDiffer
 }
 
 // nameOrOldestHeld returns name if it is known. Otherwise it returns the name in the client's oldest held rejection by
@@ -209,8 +212,8 @@ func (holder *eventHolder) nameOrOldestHeld(client netip.Addr, name nameKey) nam
 		return name
 	}
 	for held := range holder.queue.undecided(client) {
-		if held.reason == heldBackendFailure && held.session == noSession {
-			return held.name
+		if held.Reason == heldBackendFailure && held.Session == noSession {
+			return held.Name
 		}
 	}
 	return name
@@ -234,7 +237,7 @@ func (holder *eventHolder) observeSuccess(h *header, e *Event) {
 	name := holder.nameKey(e.Login)
 	holder.recordLogin(e, name)
 	holder.learnFromLogin(name, e)
-	holder.logins.outages.lastLoginAt = e.Time.Unix()
+	holder.logins.outages.LastLoginAt = e.Time.Unix()
 	holder.logins.outages.observeCheckedPassword(e.Time.Unix())
 	holder.dropBackendFailures(e.Source, name)
 	if holder.queue.isEmpty() {
@@ -244,7 +247,7 @@ func (holder *eventHolder) observeSuccess(h *header, e *Event) {
 	session := holder.sessionOf(h, e)
 	mechanism := holder.userHash(holder.step.mechanism)
 	for held := range holder.queue.undecided(e.Source) {
-		if held.isServerFailure() && held.session == session && held.isExcusedBy(name, mechanism) {
+		if held.isServerFailure() && held.Session == session && held.isExcusedBy(name, mechanism) {
 			holder.queue.remove(held)
 		}
 	}
@@ -254,10 +257,10 @@ func (holder *eventHolder) observeSuccess(h *header, e *Event) {
 // that owns an account must not be able to hide a guess by logging in after it.
 func (held *heldEvent) isExcusedBy(name nameKey, mechanism uint64) bool {
 	switch {
-	case !held.name.isUnknown():
-		return name.isUnknown() || name.matches(held.name)
+	case !held.Name.isUnknown():
+		return name.isUnknown() || name.matches(held.Name)
 	case mechanism == noName: // neither the failure's user nor the login's mechanism is known
-		return held.reason == heldChallengeFailure
+		return held.Reason == heldChallengeFailure
 	}
-	return mechanism != held.mechanism
+	return mechanism != held.Mechanism
 }

@@ -29,16 +29,17 @@ const (
 type loginEvidence struct {
 	passedErrors recent.Map[nameKey, errorID] // the error despite which the last login of a name has succeeded
 	domainLogins recent.Map[uint64, int64]    // Unix time of the last login, by nameKey.domain
-	firstLoginAt int64                        // Unix time
-	firstError   errorID                      // the error despite which the first login has succeeded
-	pam          pamConfigError
+	FirstLoginAt int64                        `json:"first_login,omitzero"` // Unix time
+	// FirstError is the error despite which the first login has succeeded.
+	FirstError errorID        `json:"first_error,omitzero"`
+	PAM        pamConfigError `json:"pam,omitzero"`
 }
 
 // A pamConfigError is the error with which PAM fails to start.
 type pamConfigError struct {
-	id           errorID
-	mayHaveUsers bool // a login has succeeded before the first error
-	isPassed     bool // a login has succeeded despite the error
+	ID           errorID `json:"id,omitzero"`
+	MayHaveUsers bool    `json:"has_users,omitzero"` // a login has succeeded before the first error
+	IsPassed     bool    `json:"passed,omitzero"`    // a login has succeeded despite the error
 }
 
 // isJudgedDespite reports whether another database checks the password of a name after an error.
@@ -46,7 +47,7 @@ func (l *loginEvidence) isJudgedDespite(cause errorID, name nameKey) bool {
 	if cause == unknownError {
 		return false
 	}
-	if cause == l.pam.id && l.pam.isPassed && !l.pam.mayHaveUsers {
+	if cause == l.PAM.ID && l.PAM.IsPassed && !l.PAM.MayHaveUsers {
 		return true
 	}
 
@@ -57,14 +58,14 @@ func (l *loginEvidence) isJudgedDespite(cause errorID, name nameKey) bool {
 // observePAMConfigError records that PAM has failed to start, and returns what that means for the login.
 func (holder *eventHolder) observePAMConfigError(id errorID, at int64) lookupResult {
 	outages := &holder.logins.outages
-	pam := &outages.learned.pam
-	if pam.id == unknownError {
+	pam := &outages.Learned.PAM
+	if pam.ID == unknownError {
 		// The log of the logins may be read ahead of this one.
-		firstLoginAt := outages.learned.firstLoginAt
-		*pam = pamConfigError{id: id, mayHaveUsers: firstLoginAt != 0 && firstLoginAt < at}
+		firstLoginAt := outages.Learned.FirstLoginAt
+		*pam = pamConfigError{ID: id, MayHaveUsers: firstLoginAt != 0 && firstLoginAt < at}
 	}
 
-	if pam.mayHaveUsers {
+	if pam.MayHaveUsers {
 		return databaseError
 	}
 	return absentDatabase
@@ -76,31 +77,31 @@ func (holder *eventHolder) learnFromLogin(name nameKey, e *Event) {
 		return
 	}
 
-	learned := &holder.logins.outages.learned
-	learned.domainLogins.Put(name.domain, e.Time.Unix(), maxLearnedNames)
+	learned := &holder.logins.outages.Learned
+	learned.domainLogins.Put(name.Domain, e.Time.Unix(), maxLearnedNames)
 
 	passed := unknownError
 	if list := holder.logins.outages.lookups.Get(e.Source); list != nil {
 		for _, login := range *list {
-			if !login.explains(name, holder.step.session, e) || login.cause == unknownError {
+			if !login.explains(name, holder.step.session, e) || login.Cause == unknownError {
 				continue
 			}
-			if login.cause == learned.pam.id {
-				learned.pam.isPassed = true
+			if login.Cause == learned.PAM.ID {
+				learned.PAM.IsPassed = true
 			}
-			if e.Time.Unix()-login.at <= sameAttemptSeconds {
-				passed = login.cause
+			if e.Time.Unix()-login.At <= sameAttemptSeconds {
+				passed = login.Cause
 			}
 		}
 	}
 
-	if learned.firstLoginAt == 0 {
-		learned.firstLoginAt = e.Time.Unix()
-		learned.firstError = passed
+	if learned.FirstLoginAt == 0 {
+		learned.FirstLoginAt = e.Time.Unix()
+		learned.FirstError = passed
 	}
 
 	// A database that has worked may have filled Dovecot's cache. The results of PAM are not cached by default.
-	if passed != learned.firstError && passed != learned.pam.id {
+	if passed != learned.FirstError && passed != learned.PAM.ID {
 		passed = unknownError
 	}
 
@@ -115,7 +116,7 @@ func (holder *eventHolder) learnFromLogin(name nameKey, e *Event) {
 // domainHasLogins reports whether any name with the domain of a name has logged in recently. All names without a domain
 // count as one domain.
 func (holder *eventHolder) domainHasLogins(name nameKey, e *Event) bool {
-	at, ok := holder.logins.outages.learned.domainLogins.Get(name.domain)
+	at, ok := holder.logins.outages.Learned.domainLogins.Get(name.Domain)
 	return ok && e.Time.Unix()-at <= recentLoginSeconds
 }
 
@@ -131,13 +132,13 @@ func (holder *eventHolder) takeJudged(user []byte, e *Event) int {
 	n := 0
 	if list := outages.lookups.Get(e.Source); list != nil {
 		mayHaveBeenRight := func(login lookup) bool {
-			sinceLookup := period{login.at, e.Time.Unix() + 1}
-			isExcused := login.result != judged || outages.hasOutageDuring(sinceLookup, login.name)
-			return login.session == session && isExcused
+			sinceLookup := period{login.At, e.Time.Unix() + 1}
+			isExcused := login.Result != judged || outages.hasOutageDuring(sinceLookup, login.Name)
+			return login.Session == session && isExcused
 		}
 		if !slices.ContainsFunc(*list, mayHaveBeenRight) {
 			before := len(*list)
-			*list = slices.DeleteFunc(*list, func(login lookup) bool { return login.session == session })
+			*list = slices.DeleteFunc(*list, func(login lookup) bool { return login.Session == session })
 			n = before - len(*list)
 		}
 	}

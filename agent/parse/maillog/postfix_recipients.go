@@ -38,12 +38,12 @@ func (p *postfixParser) recordUnknownRecipient(queueID []byte, e *Event) {
 		return
 	}
 
-	p.step.isOpen = session.connected
+	p.step.isOpen = session.Connected
 	if queueID != nil {
 		p.step.message = p.queueKey(queueID)
 	}
 	if e.AfterAcceptedRecipient && !e.AutomatedSender {
-		session.unknownAfterQueueID += e.Count
+		session.UnknownAfterQueueID += e.Count
 	}
 }
 
@@ -51,14 +51,14 @@ func (p *postfixParser) recordUnknownRecipient(queueID []byte, e *Event) {
 func (p *postfixParser) applyCounters(session *smtpdSession, counters []byte, e *Event) {
 	p.step.closesSession = true
 	if len(counters) == 0 { // Postfix before 3.0
-		p.step.awaitsRecipients = session.hasRecipient
+		p.step.awaitsRecipients = session.HasRecipient
 		return
 	}
 
 	// With smtpd_delay_open_until_valid_rcpt = no, a message has a queue ID without a valid recipient.
-	if !e.hadRecipient {
+	if !e.HadRecipient {
 		p.step.acceptedNone = true
-		e.WithoutValidRecipient = uint16(min(session.unknownAfterQueueID, math.MaxUint16))
+		e.WithoutValidRecipient = uint16(min(session.UnknownAfterQueueID, math.MaxUint16))
 		return
 	}
 
@@ -69,7 +69,7 @@ func (p *postfixParser) applyCounters(session *smtpdSession, counters []byte, e 
 	chunks, allChunks := parseCounter(counters, " bdat=")
 	messages += allChunks - chunks // only the last chunk of a message is rejected
 
-	lastRecipient := p.deferredMessages.Get(session.lastMessage)
+	lastRecipient := p.deferredMessages.Get(session.LastMessage)
 	p.step.awaitsRecipients = accepted > 0 || chunks > 0 && lastRecipient == nil
 	if lastRecipient == nil {
 		return
@@ -82,5 +82,5 @@ func (p *postfixParser) applyCounters(session *smtpdSession, counters []byte, e 
 		e.DeferredRecipients = uint16(min(recipients-messages, math.MaxUint16))
 		e.OrigRecipient = *lastRecipient
 	}
-	p.deferredMessages.Delete(session.lastMessage)
+	p.deferredMessages.Delete(session.LastMessage)
 }

@@ -13,14 +13,14 @@ const (
 // IsRejection reports whether the server has rejected or deferred something because of the client. A content filter's
 // reason, such as a DMARC failure, may be about a message that the client only forwards.
 func (e *Event) IsRejection() bool {
-	isAboutClient := !e.isByContentFilter || e.MentionsDNSBL
+	isAboutClient := !e.IsByContentFilter || e.MentionsDNSBL
 	return e.Fault == ClientFault && isAboutClient || e.Kind.Has(RejectsCommand) || e.Kind.Info().Rejection != ""
 }
 
 // IsFruitlessSession reports whether the event ends a session in which, as far as is known, no recipient was accepted.
 // A session with a valid recipient and no message may be a callout, or its message may have been deferred or held.
 func (e *Event) IsFruitlessSession() bool {
-	return (e.Kind == Disconnect || e.Kind == LostConnection) && !e.hadRecipient
+	return (e.Kind == Disconnect || e.Kind == LostConnection) && !e.HadRecipient
 }
 
 // A server may log the end of one session in several lines. A parser gives each kind of line its own Event.Listener, so

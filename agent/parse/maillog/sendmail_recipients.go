@@ -18,25 +18,25 @@ func rejectionKey(messageKey uint64, position int) uint64 { return messageKey + 
 
 // countRejectedRecipient records an unknown recipient. to is nil if the line does not name it.
 func (p *sendmailParser) countRejectedRecipient(h *header, queueID, to []byte, e *Event) {
-	added := rejectionCount{trap: p.traps.match(to)}
-	if !added.trap {
-		added.recipient = p.recipientHash(to)
-		added.domain = HashDomain(to)
+	added := rejectionCount{Trap: p.traps.match(to)}
+	if !added.Trap {
+		added.Recipient = p.recipientHash(to)
+		added.Domain = HashDomain(to)
 	}
 
 	key := p.queueKey(queueID)
 	rejected := p.rejectionsOf(key, e)
-	if rejected.count == 0 {
-		rejected.recipient = added.recipient
-		rejected.domain = added.domain
+	if rejected.Count == 0 {
+		rejected.Recipient = added.Recipient
+		rejected.Domain = added.Domain
 	}
 
-	total := min(rejected.count+h.repeatCount, maxRejectionCount)
-	for i := max(1, rejected.count); i < min(total, maxNamedRejections); i++ {
+	total := min(rejected.Count+h.repeatCount, maxRejectionCount)
+	for i := max(1, rejected.Count); i < min(total, maxNamedRejections); i++ {
 		p.rejectedRecipients.putRejections(rejectionKey(key, i), added, e.Time)
 	}
-	rejected.count = total
-	rejected.trap = rejected.trap || added.trap
+	rejected.Count = total
+	rejected.Trap = rejected.Trap || added.Trap
 	p.rejectedRecipients.putRejections(key, rejected, e.Time)
 }
 
@@ -44,14 +44,14 @@ func (p *sendmailParser) countRejectedRecipient(h *header, queueID, to []byte, e
 func (p *sendmailParser) recordTrap(queueID []byte, e *Event) {
 	key := p.queueKey(queueID)
 	rejected := p.rejectionsOf(key, e)
-	rejected.trap = true
+	rejected.Trap = true
 	p.rejectedRecipients.putRejections(key, rejected, e.Time)
 }
 
 // rejectionsOf returns the unknown recipients and spamtraps of a message so far.
 func (p *sendmailParser) rejectionsOf(key uint64, e *Event) rejectionCount {
 	rejected, _ := p.rejectedRecipients.getRejections(key, e.Time)
-	if rejected.unexplained {
+	if rejected.Unexplained {
 		return rejectionCount{}
 	}
 	return rejected
@@ -63,19 +63,19 @@ func (p *sendmailParser) takeRejections(key uint64, e *Event) (summary rejection
 	summary, _ = p.rejectedRecipients.getRejections(key, e.Time)
 	p.rejectedRecipients.remove(key)
 
-	for i := range min(summary.count, maxNamedRejections) {
+	for i := range min(summary.Count, maxNamedRejections) {
 		r := summary
 		if i > 0 {
 			r, _ = p.rejectedRecipients.getRejections(rejectionKey(key, i), e.Time)
 			p.rejectedRecipients.remove(rejectionKey(key, i))
 		}
-		if r.recipient != noName {
-			unknown = append(unknown, rejectionCount{count: 1, recipient: r.recipient, domain: r.domain})
+		if r.Recipient != noName {
+			unknown = append(unknown, rejectionCount{Count: 1, Recipient: r.Recipient, Domain: r.Domain})
 		}
 	}
 
-	if unnamed := summary.count - len(unknown); unnamed > 0 {
-		unknown = append(unknown, rejectionCount{count: unnamed})
+	if unnamed := summary.Count - len(unknown); unnamed > 0 {
+		unknown = append(unknown, rejectionCount{Count: unnamed})
 	}
 	return summary, unknown
 }
@@ -84,9 +84,9 @@ func (p *sendmailParser) takeRejections(key uint64, e *Event) (summary rejection
 func mergeRejections(unknown []rejectionCount) rejectionCount {
 	merged := unknown[0]
 	for _, r := range unknown[1:] {
-		merged.count += r.count
-		if r.recipient != merged.recipient {
-			merged.recipient = noName
+		merged.Count += r.Count
+		if r.Recipient != merged.Recipient {
+			merged.Recipient = noName
 		}
 	}
 	return merged
@@ -95,10 +95,10 @@ func mergeRejections(unknown []rejectionCount) rejectionCount {
 // fillEvent makes e, which has the client of the message, the UnknownRecipient event for r.
 func (r rejectionCount) fillEvent(isBounce bool, e *Event) {
 	e.Kind = UnknownRecipient
-	e.Count = r.count
+	e.Count = r.Count
 	e.AutomatedSender = isBounce
-	e.User = r.recipient
-	e.UnknownDomain = r.domain
+	e.User = r.Recipient
+	e.UnknownDomain = r.Domain
 }
 
 // recordDeferral records a recipient that a milter has deferred, as in Event.OrigRecipient. noName stands for the DATA

@@ -8,8 +8,8 @@ import (
 
 // A sessionID identifies a session of a client.
 type sessionID struct {
-	client netip.Addr
-	key    uint64 // hash of a queue ID or port; noSession if the log has none
+	Client netip.Addr `json:"client,omitzero"`
+	Key    uint64     `json:"key,omitzero"` // hash of a queue ID or port; noSession if the log has none
 }
 
 // A repeatDetector remembers the latest event of one kind in each of up to maxSessions sessions, so that the next one
@@ -20,15 +20,15 @@ type repeatDetector struct {
 }
 
 type latestEvent struct {
-	sender uint32
-	at     int64 // Unix time
+	Sender uint32 `json:"sender,omitzero"`
+	At     int64  `json:"at,omitzero"` // Unix time
 }
 
 // matchAndRecord reports whether e repeats the latest event of its session, and then records e.
 func (d *repeatDetector) matchAndRecord(e *Event, session uint64) bool {
 	repeats := d.matchesLatest(e, session)
 	latest := d.latest.Touch(sessionID{e.Source, session}, maxSessions)
-	*latest = latestEvent{sender: e.Sender, at: e.Time.Unix()}
+	*latest = latestEvent{Sender: e.Sender, At: e.Time.Unix()}
 	return repeats
 }
 
@@ -36,11 +36,11 @@ func (d *repeatDetector) matchAndRecord(e *Event, session uint64) bool {
 // identifies no session, the caller passes noSession, and the two events must have occurred in the same second.
 func (d *repeatDetector) matchesLatest(e *Event, session uint64) bool {
 	latest := d.latest.Get(sessionID{e.Source, session})
-	if latest == nil || latest.sender != e.Sender {
+	if latest == nil || latest.Sender != e.Sender {
 		return false
 	}
 
-	age := e.Time.Unix() - latest.at
+	age := e.Time.Unix() - latest.At
 	if session == noSession {
 		return age == 0
 	}

@@ -28,8 +28,8 @@ func (p *Parser) encodeSenders() (names []string) {
 	var chunks [][]byte
 	for _, table := range p.senderTables() {
 		for _, message := range table.entries.All() {
-			isRecent := table.newestEntryTime-message.addedAt <= maxSavedTransitSeconds
-			if isRecent && isSavedSenderKind(message.senderKind) {
+			isRecent := table.newestEntryTime-message.AddedAt <= maxSavedTransitSeconds
+			if isRecent && isSavedSenderKind(message.SenderKind) {
 				chunks = appendToChunks(chunks, p.encodeSender(message))
 			}
 		}
@@ -50,11 +50,11 @@ func isSavedSenderKind(kind SenderKind) bool { return kind == ByLogin || kind ==
 
 // encodeSender returns the record of a message.
 func (p *Parser) encodeSender(message *pendingEntry) []byte {
-	name := p.outgoing.senderNames.lookup(message.senderHash)
+	name := p.outgoing.senderNames.lookup(message.SenderHash)
 
-	b := le.AppendUint64(nil, message.key)
-	b = append(b, byte(message.senderKind))
-	b = le.AppendUint32(b, message.senderHash)
+	b := le.AppendUint64(nil, message.Key)
+	b = append(b, byte(message.SenderKind))
+	b = le.AppendUint32(b, message.SenderHash)
 	b = append(b, byte(len(name)))
 	return append(b, name...)
 }
@@ -102,8 +102,8 @@ func (p *Parser) restoreSender(r *binread.Reader) {
 			continue
 		}
 
-		message.senderKind = kind
-		message.senderHash = senderHash
+		message.SenderKind = kind
+		message.SenderHash = senderHash
 		if kind == ByLogin {
 			p.outgoing.senderNames.put(senderHash, name)
 		}
