@@ -88,7 +88,9 @@ const (
 	OldLinesTimeout      = oldLinesTimeout
 
 	BackfillPositionsKey = backfillPositionsKey
-	ParserKey            = parserKey
+	OldParserKey         = oldParserKey
+	OldHeldKey           = oldHeldKey
+	ParserKeyPrefix      = parserKeyPrefix
 )
 
 // SetObserver replaces the observer of d.

@@ -14,7 +14,6 @@ import (
 	"github.com/mxshield/mxshield/agent/daemon/wiring"
 	"github.com/mxshield/mxshield/agent/logs/logtest"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
-	"github.com/mxshield/mxshield/agent/pipeline"
 )
 
 func newTraps(t *testing.T, pattern string) *maillog.Traps {
@@ -99,7 +98,7 @@ func TestForgetLoginsRemovesNames(t *testing.T) {
 		s.ProcessLog(&log)
 
 		check := func(when string, want bool) {
-			parser := string(savedValue(t, s.Agent, pipeline.ParserKey))
+			parser := savedParser(t, s.Agent)
 			samples := fmt.Sprint(s.History.Samples(clientPrefix))
 			users := s.History.LocalUsers(clientAddr, time.Now())
 			wantEqual(t, when+", the saved parser has a name", strings.Contains(parser, logins[0]), want)

@@ -21,6 +21,11 @@ import (
 // savedValue commits the state of an agent, and returns the value that its state file has for key.
 func savedValue(t *testing.T, a *agenttest.Agent, key string) []byte {
 	a.Commit(t)
+	return loadStateFile(t, a).TakePersistedValue(key)
+}
+
+// loadStateFile returns the records that are in the state file of an agent.
+func loadStateFile(t *testing.T, a *agenttest.Agent) *store.Writer {
 	data, err := os.ReadFile(a.Config.StatePath)
 	must(t, err)
 	path := filepath.Join(t.TempDir(), "state.db") // the agent has locked the original
@@ -41,7 +46,7 @@ func savedValue(t *testing.T, a *agenttest.Agent, key string) []byte {
 
 	_, err = state.Load(store.LoadFuncs{Entry: func(block.Entry) {}})
 	must(t, err)
-	return state.TakePersistedValue(key)
+	return state
 }
 
 func TestInvalidRecordsAreSkippedAndReported(t *testing.T) {
@@ -49,7 +54,7 @@ func TestInvalidRecordsAreSkippedAndReported(t *testing.T) {
 		s.attack(clientIP)
 		s.Commit(t)
 		for _, key := range []string{
-			"probation/00", "allowance/site", "accounts/rest", pipeline.ParserKey, pipeline.DeferredVerdictsKey,
+			"probation/00", "allowance/site", "accounts/rest", pipeline.OldParserKey, pipeline.DeferredVerdictsKey,
 		} {
 			s.State.Put(key, []byte("?"))
 		}

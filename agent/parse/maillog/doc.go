@@ -26,9 +26,28 @@
 // To add an event kind, add a constant and a row to kinds.go. If the kind has its own rule, do the same in
 // agent/config/rules/rules.go. The tests of the two packages report what is missing.
 //
-// To support a new server, add a constant and its syslog tags to servers.go, and a type with a parse method that
-// Parser.dispatch calls. Package discover finds the server's logs with the table in
-// agent/logs/daemons/daemons.go.
+// A new mail server needs these changes in this package:
+//
+//   - servers.go: a constant, its name, its syslog tags, and whether it logs the domains of senders. The numbers of the
+//     existing constants are stored, and must not change.
+//   - SERVER.go: a type with a parse method. New sets it up, and Parser.parseMessage calls it.
+//   - SERVER_progress.go: what a line says about the fate of a message, for the command `why`. progress.go and
+//     progress_context.go select it.
+//   - state.go: each table of the type, so that a restart does not lose it; see savedState.
+//   - coverage.go, if the server is no SMTP server, or if some of its lines prove nothing about its log.
+//   - held.go and held_rejections.go, if it does not log the start or the end of a session.
+//   - login_fallbacks.go, if its failed logins have a session ID instead of a SASL mechanism.
+//   - testdata/SERVER.txt, the fuzz tests, and scripts in interleave_test.go and restart_test.go.
+//
+// It needs these outside the package:
+//
+//   - agent/logs/daemons: a row in daemons.All, with the names of its processes, units and log files.
+//   - agent/logs/mtaconf: a file with the readers of its config, and their row in the table in servers.go.
+//   - agent/logs/logsearch/follow.go, if it does not log Message-IDs.
+//   - agent/detect/mtareject/rejected_sources.go, if it logs the end of each session.
+//   - agent/api/accounts.go, if it can report outgoing mail.
+//   - agent/lib/received and agent/ops/diagnose/pasted, if its Received headers or its bounces have a new form.
+//   - ctl/manual: its name in mxshield.yaml and openapi.yaml, and its setup in the pages.
 //
 // # State
 //
@@ -42,6 +61,8 @@
 //   - The line after one that a logger may have split is not trusted; see courier_login.go and format_split.go.
 //   - Nor are the lines that a local user may have put into an entry of Exim; see exim_forgery.go.
 //
+// The state is saved across restarts. savedState lists what it holds, and what a restart loses.
+//
 // # Files
 //
 //	parser.go     Parser; event.go: Event; kinds.go: the table of event kinds
@@ -51,6 +72,7 @@
 //	              the parser for each server
 //	format*       events from user-defined patterns; see package format
 //	state*        state kept between lines (queue IDs, logins, senders), and its encoding for restarts
+//	migrate.go    the state of the releases up to 0.14.0
 //	dnsbl*        DNSBL rejections; smtp_reply.go: SMTP replies; harmless_errors.go: errors that are not offences
 //	unknown_recipient.go  the wordings for a recipient that does not exist; blindness.go: what the parser misses
 //	held*         offences that wait for the rest of their session; greetings.go: sessions that only greet

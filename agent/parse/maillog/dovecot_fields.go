@@ -75,15 +75,15 @@ func (p *dovecotParser) parseRemoteAddr(text []byte, e *Event) bool {
 	host, port, hasColon := cutLast(text, ":")
 	if hasColon && isNumber(port) {
 		hostAddr, isHost := parseAddr(trimSuffix(trimPrefix(host, "["), "]"))
-		if isHost && (!isAddr || p.logsRemotePort) {
-			p.logsRemotePort = true
+		if isHost && (!isAddr || p.LogsRemotePort) {
+			p.LogsRemotePort = true
 			e.Source = hostAddr
 			return true
 		}
 	}
 
 	if isAddr {
-		p.logsRemotePort = false
+		p.LogsRemotePort = false
 	}
 	e.Source = addr
 	return isAddr

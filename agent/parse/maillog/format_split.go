@@ -123,6 +123,6 @@ func (p *formatParser) deferUntilConfirmed(stream *logStream, e *Event) {
 func (p *formatParser) confirmPreviousLine(stream *logStream, now time.Time) {
 	previous := stream.Unconfirmed
 	if previous.Key != 0 && previous.Line+1 == stream.LineCount {
-		p.confirmed.add(previous.Key, netip.Addr{}, now)
+		p.confirmed.put(previous.Key, startingAt(now))
 	}
 }

@@ -1,7 +1,5 @@
 package maillog
 
-import "bytes"
-
 // With the option suppress(), syslog-ng replaces the repetitions of a line with a notice:
 //
 //	mx postfix/smtpd[7]: warning: unknown[192.0.2.7]: SASL LOGIN authentication failed: ...
@@ -13,10 +11,12 @@ import "bytes"
 // quotedMessageLen is the number of bytes of the message that the notice quotes.
 const quotedMessageLen = 20
 
-// A suppressibleLine holds what a notice of syslog-ng repeats from the line before it.
-type suppressibleLine struct {
-	tag   []byte // empty if no notice is accepted
-	start [quotedMessageLen]byte
+// A suppressibleLine is a hash of what a notice of syslog-ng repeats from the line before it: the tag, and the start of
+// the message. It is 0 if no notice is accepted.
+type suppressibleLine uint64
+
+func hashQuotedText(tag, msg []byte) suppressibleLine {
+	return suppressibleLine(hash(hash(0, tag), msg[:quotedMessageLen]))
 }
 
 // record remembers a line of a mail server.
@@ -25,31 +25,30 @@ type suppressibleLine struct {
 // where a client may control the start of the next message: after a line that a logger may have split, and in the
 // output of a format's program, which may not escape line breaks.
 func (l *suppressibleLine) record(h *header, mta MTA) {
-	l.tag = l.tag[:0]
+	*l = 0
 	isFormatOutput := mta == Format && h.ownLogOf == Format
-	if isFormatOutput || len(h.msg) < quotedMessageLen || len(h.msg)+h.trimmedSpaces > maxUntruncatedLen {
+	isTooShort := len(h.tag) == 0 || len(h.msg) < quotedMessageLen
+	if isFormatOutput || isTooShort || len(h.msg)+h.trimmedSpaces > maxUntruncatedLen {
 		return
 	}
 
-	l.tag = append(l.tag, h.tag...)
-	l.start = [quotedMessageLen]byte(h.msg)
+	*l = hashQuotedText(h.tag, h.msg)
 }
 
 // matchNotice turns h into a repeat notice if it is syslog-ng's notice about l.
 func (l *suppressibleLine) matchNotice(h *header) {
 	rest, ok := cutPrefix(h.msg, "Last message '")
-	if !ok || len(l.tag) == 0 || !bytes.Equal(h.tag, l.tag) {
+	if !ok || len(rest) < quotedMessageLen || hashQuotedText(h.tag, rest) != *l {
 		return
 	}
 
-	rest, quotesLine := bytes.CutPrefix(rest, l.start[:])
-	rest, ok = cutPrefix(rest, "' repeated ")
+	rest, ok = cutPrefix(rest[quotedMessageLen:], "' repeated ")
 	n, rest := parseCount(rest)
-	if !quotesLine || !ok || n == 0 || !hasPrefix(rest, " times, suppressed by syslog-ng on ") {
+	if !ok || n == 0 || !hasPrefix(rest, " times, suppressed by syslog-ng on ") {
 		return
 	}
 
-	l.tag = l.tag[:0] // a line has only one notice
+	*l = 0 // a line has only one notice
 	h.tag = nil
 	h.pid = nil
 	h.role = tagRole{}

@@ -55,24 +55,31 @@ func (k nameKey) matches(o nameKey) bool {
 // challengeMechanisms are parts of the names of the SASL mechanisms that send no password.
 var challengeMechanisms = []string{"cram", "digest", "ntlm", "spa", "gss", "oauth", "apop"}
 
+// A loginKey identifies the logins of a name from one address.
+type loginKey struct {
+	Client uint64 `json:"client"`        // hash of the address
+	Name   uint64 `json:"name,omitzero"` // nameKey.Local, or noName for all names
+}
+
 // recordLogin remembers a successful login from the source of e. It is also stored without a name, for failures whose
 // line has none.
 func (holder *eventHolder) recordLogin(e *Event, name nameKey) {
-	holder.recentLogins.Put(holder.addrKey(e.Source, noName), e.Time.Unix(), maxRecentLogins)
-	holder.recentLogins.Put(holder.addrKey(e.Source, name.Local), e.Time.Unix(), maxRecentLogins)
+	client := holder.addrKey(e.Source, noName)
+	*holder.recentLogins.Touch(loginKey{client, noName}, maxRecentLogins) = e.Time.Unix()
+	*holder.recentLogins.Touch(loginKey{client, name.Local}, maxRecentLogins) = e.Time.Unix()
 }
 
 // lastLogin returns the Unix time of the last login of a name from the source of e, and reports whether it is recent.
 func (holder *eventHolder) lastLogin(e *Event, name nameKey) (at int64, isRecent bool) {
-	at, ok := holder.recentLogins.Get(holder.addrKey(e.Source, name.Local))
-	return at, ok && e.Time.Unix()-at <= recentLoginSeconds
+	at = holder.recentLogins.lookup(loginKey{holder.addrKey(e.Source, noName), name.Local})
+	return at, e.Time.Unix()-at <= recentLoginSeconds
 }
 
 // observeFailure reports whether a failed login is held or dropped.
 func (holder *eventHolder) observeFailure(h *header, e *Event) bool {
 	isBackend := e.MTA == Dovecot && h.loginReport.Reporter != reporterServer
 	switch {
-	case isBackend && holder.excusesBackendFailure(h, e), !isBackend && holder.excuseServerFailure(e):
+	case isBackend && holder.excusesBackendFailure(h, e), !isBackend && holder.excuseServerFailure(h.loginReport.Name, e):
 		e.Fault = ServerFault
 		return true
 	case isBackend:
@@ -83,7 +90,7 @@ func (holder *eventHolder) observeFailure(h *header, e *Event) bool {
 
 // observeBackendFailure holds or drops a backend's rejection. It returns false if the failure must count at once.
 func (holder *eventHolder) observeBackendFailure(h *header, e *Event) bool {
-	name := holder.nameKey(e.Login)
+	name := h.loginReport.Name
 	if name.isUnknown() {
 		return false // no login could be matched with it
 	}
@@ -119,7 +126,7 @@ func (holder *eventHolder) observeBackendFailure(h *header, e *Event) bool {
 // observeServerFailure reports whether a server's report of a failure is held. If not, the failure counts at once.
 func (holder *eventHolder) observeServerFailure(h *header, e *Event) bool {
 	session := holder.sessionOf(h, e)
-	name := holder.nameOrOldestHeld(e.Source, holder.nameKey(e.Login))
+	name := holder.nameOrOldestHeld(e.Source, h.loginReport.Name)
 	reason := holder.serverFailureReason(e, name)
 	if reason != noHoldReason && !holder.isRetry(e.Source, session, name) {
 		holder.holdServerFailure(h, e, reason, name)

@@ -1,10 +1,6 @@
 package maillog
 
-import (
-	"slices"
-
-	"github.com/mxshield/mxshield/agent/lib/recent"
-)
+import "slices"
 
 // A failed login counts if any database has judged it, whatever errors the others have logged. The log shows that in
 // these ways:
@@ -27,9 +23,9 @@ const (
 
 // loginEvidence holds what the successful logins have shown about the password databases.
 type loginEvidence struct {
-	passedErrors recent.Map[nameKey, errorID] // the error despite which the last login of a name has succeeded
-	domainLogins recent.Map[uint64, int64]    // Unix time of the last login, by nameKey.domain
-	FirstLoginAt int64                        `json:"first_login,omitzero"` // Unix time
+	passedErrors table[nameKey, errorID] // the error despite which the last login of a name has succeeded
+	domainLogins table[uint64, int64]    // Unix time of the last login, by nameKey.domain
+	FirstLoginAt int64                   `json:"first_login,omitzero"` // Unix time
 	// FirstError is the error despite which the first login has succeeded.
 	FirstError errorID        `json:"first_error,omitzero"`
 	PAM        pamConfigError `json:"pam,omitzero"`
@@ -51,8 +47,7 @@ func (l *loginEvidence) isJudgedDespite(cause errorID, name nameKey) bool {
 		return true
 	}
 
-	passed, _ := l.passedErrors.Get(name)
-	return passed == cause
+	return l.passedErrors.lookup(name) == cause
 }
 
 // observePAMConfigError records that PAM has failed to start, and returns what that means for the login.
@@ -78,7 +73,7 @@ func (holder *eventHolder) learnFromLogin(name nameKey, e *Event) {
 	}
 
 	learned := &holder.logins.outages.Learned
-	learned.domainLogins.Put(name.Domain, e.Time.Unix(), maxLearnedNames)
+	*learned.domainLogins.Touch(name.Domain, maxLearnedNames) = e.Time.Unix()
 
 	passed := unknownError
 	if list := holder.logins.outages.lookups.Get(e.Source); list != nil {
@@ -107,17 +102,17 @@ func (holder *eventHolder) learnFromLogin(name nameKey, e *Event) {
 
 	// An MTA logs a login with each message, which may be long after the error. Only Dovecot's line shows that there
 	// was none.
-	earlier, _ := learned.passedErrors.Get(name)
+	earlier := learned.passedErrors.lookup(name)
 	if passed != earlier && (passed != unknownError || e.MTA == Dovecot) {
-		learned.passedErrors.Put(name, passed, maxLearnedNames)
+		*learned.passedErrors.Touch(name, maxLearnedNames) = passed
 	}
 }
 
 // domainHasLogins reports whether any name with the domain of a name has logged in recently. All names without a domain
 // count as one domain.
 func (holder *eventHolder) domainHasLogins(name nameKey, e *Event) bool {
-	at, ok := holder.logins.outages.Learned.domainLogins.Get(name.Domain)
-	return ok && e.Time.Unix()-at <= recentLoginSeconds
+	at := holder.logins.outages.Learned.domainLogins.lookup(name.Domain)
+	return e.Time.Unix()-at <= recentLoginSeconds
 }
 
 // takeJudged returns the number of attempts that a database has judged in a session of Dovecot that has ended with a

@@ -32,7 +32,7 @@ func (s *commonState) reportLocalDomain(message *pendingEntry, origTo []byte, at
 	// A local part can imitate the end of the address and the fields after it.
 	isAmbiguous := contains(s.currentLine, `"@`) || bytes.Count(s.currentLine, []byte(" relay=")) > 1
 	mayRelay := slices.ContainsFunc(s.server.TrustedNetworks, func(p netip.Prefix) bool {
-		return p.Contains(message.source())
+		return p.Contains(message.Client)
 	})
 	if domain == nil || isRole || isAmbiguous || mayRelay {
 		return

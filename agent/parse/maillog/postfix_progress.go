@@ -113,7 +113,7 @@ func (p *postfixParser) readCleanupProgress(text []byte, progress *Progress) {
 	case "hold", "milter-hold":
 		progress.IsAccepted = true
 		progress.MayRepeat = true
-		if !p.scanner.isSeen { // MailScanner takes every message from the hold queue, and may delete it
+		if !p.scanner.IsSeen { // MailScanner takes every message from the hold queue, and may delete it
 			progress.hold(action)
 		}
 	default:

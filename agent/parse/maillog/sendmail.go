@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"net/netip"
 	"strings"
-
-	"github.com/mxshield/mxshield/agent/lib/recent"
 )
 
 // sendmailParser parses the log lines of Sendmail 8. They begin with a queue ID and identify the client as RELAY, which
@@ -26,17 +24,24 @@ import (
 // In "QUEUEID: to=<R>, ... relay=MX [IP], ..., stat=...", the relay is the destination.
 type sendmailParser struct {
 	*commonState
-	rejectedRecipients pendingTable // a rejectionCount for each queue ID; see rejectionKey
-	processLogins      pendingTable // maps a process to its authenticated user, if Options.Outgoing is set
+	rejectedRecipients pendingTable[rejectionCount] // by queue ID; see rejectionKey
+	processLogins      pendingTable[processLogin]   // by processKey, if Options.Outgoing is set
 
 	lastPregreet repeatDetector // see parsePregreet
 	// lastSenders holds the sender of each client's last message that had no accepted recipient. Sendmail logs a sender
 	// only after the rejections, so a RelayDenied event gets the sender of the client's previous attempt. The limit is
 	// maxSessions clients.
-	lastSenders recent.LRU[netip.Addr, uint32]
+	lastSenders table[netip.Addr, uint32]
 	// deferredRecipients holds the recipients that a milter has deferred, as in Event.OrigRecipient, for each of up to
 	// maxSessions queue IDs.
-	deferredRecipients recent.LRU[uint64, []uint64]
+	deferredRecipients table[uint64, []uint64]
+}
+
+// A processLogin is the user who has logged in to a process of Sendmail.
+type processLogin struct {
+	lifetime
+	Client     netip.Addr `json:"client"`
+	SenderHash uint32     `json:"sender"`
 }
 
 // parse selects the parser for a message by the text after its queue ID.
@@ -268,8 +273,8 @@ func (p *sendmailParser) parseLogin(h *header, text []byte, e *Event) bool {
 
 	// Remember the user for the from= line, which the same process will log without the name.
 	if p.outgoing.enabled && len(h.pid) > 0 {
-		process := p.processLogins.add(p.processKey(h), e.Source, e.Time)
-		p.recordLoginSender(process, e.Login, e.User)
+		login := processLogin{startingAt(e.Time), e.Source, p.storeLogin(e.Login, e.User)}
+		p.processLogins.put(p.processKey(h), login)
 	}
 	return true
 }

@@ -7,18 +7,35 @@ package maillog
 const (
 	// maxNamedRejections is the number of unknown recipients whose names are kept. Further ones are only counted.
 	maxNamedRejections = 1000
+	// maxRejectionCount is the number up to which they are counted.
+	maxRejectionCount = 500_000
 	// maxDeferredRecipients is the number of recipients that a server must accept (RFC 5321).
 	maxDeferredRecipients = 100
 )
 
+// A rejectionCount describes the rejected recipients of a Sendmail message, or one of them.
+type rejectionCount struct {
+	lifetime
+	Count     int    `json:"count,omitzero"`
+	Recipient uint64 `json:"recipient,omitzero"` // hash of the first one, or noName
+	Domain    uint32 `json:"domain,omitzero"`    // HashDomain of the first one
+	Trap      bool   `json:"trap,omitzero"`      // a recipient is a spamtrap
+	Aborted   bool   `json:"aborted,omitzero"`   // the client disconnected while sending the message
+
+	// These fields describe a milter's rejection, as in Event, if the message has had no other. Recipient is then the
+	// value for Event.OrigRecipient.
+	Unexplained   bool `json:"unexplained,omitzero"`
+	MentionsDNSBL bool `json:"dnsbl,omitzero"`
+}
+
 // rejectionKey returns the key in sendmailParser.rejectedRecipients of a message's unknown recipient. That of the first
 // recipient is the message's own key, whose entry also has the count. Unlike a list in that entry, the further entries
-// are saved across restarts, and are subject to the limit of the table.
+// are subject to the limit of the table.
 func rejectionKey(messageKey uint64, position int) uint64 { return messageKey + uint64(position) }
 
 // countRejectedRecipient records an unknown recipient. to is nil if the line does not name it.
 func (p *sendmailParser) countRejectedRecipient(h *header, queueID, to []byte, e *Event) {
-	added := rejectionCount{Trap: p.traps.match(to)}
+	added := rejectionCount{lifetime: startingAt(e.Time), Trap: p.traps.match(to)}
 	if !added.Trap {
 		added.Recipient = p.recipientHash(to)
 		added.Domain = HashDomain(to)
@@ -33,11 +50,11 @@ func (p *sendmailParser) countRejectedRecipient(h *header, queueID, to []byte, e
 
 	total := min(rejected.Count+h.repeatCount, maxRejectionCount)
 	for i := max(1, rejected.Count); i < min(total, maxNamedRejections); i++ {
-		p.rejectedRecipients.putRejections(rejectionKey(key, i), added, e.Time)
+		p.rejectedRecipients.put(rejectionKey(key, i), added)
 	}
 	rejected.Count = total
 	rejected.Trap = rejected.Trap || added.Trap
-	p.rejectedRecipients.putRejections(key, rejected, e.Time)
+	p.rejectedRecipients.put(key, rejected)
 }
 
 // recordTrap records that a rule has rejected a spamtrap. The from= line shows whether the sender is exempt.
@@ -45,29 +62,28 @@ func (p *sendmailParser) recordTrap(queueID []byte, e *Event) {
 	key := p.queueKey(queueID)
 	rejected := p.rejectionsOf(key, e)
 	rejected.Trap = true
-	p.rejectedRecipients.putRejections(key, rejected, e.Time)
+	p.rejectedRecipients.put(key, rejected)
 }
 
-// rejectionsOf returns the unknown recipients and spamtraps of a message so far.
+// rejectionsOf removes and returns the unknown recipients and spamtraps of a message so far, with a renewed lifetime.
 func (p *sendmailParser) rejectionsOf(key uint64, e *Event) rejectionCount {
-	rejected, _ := p.rejectedRecipients.getRejections(key, e.Time)
+	rejected, _ := p.rejectedRecipients.take(key, e.Time)
 	if rejected.Unexplained {
-		return rejectionCount{}
+		rejected = rejectionCount{}
 	}
+	rejected.lifetime = startingAt(e.Time)
 	return rejected
 }
 
 // takeRejections removes the rejections of a message. It returns their summary, and each unknown recipient in the order
 // of the log. Those without a name come last, as one item.
 func (p *sendmailParser) takeRejections(key uint64, e *Event) (summary rejectionCount, unknown []rejectionCount) {
-	summary, _ = p.rejectedRecipients.getRejections(key, e.Time)
-	p.rejectedRecipients.remove(key)
+	summary, _ = p.rejectedRecipients.take(key, e.Time)
 
 	for i := range min(summary.Count, maxNamedRejections) {
 		r := summary
 		if i > 0 {
-			r, _ = p.rejectedRecipients.getRejections(rejectionKey(key, i), e.Time)
-			p.rejectedRecipients.remove(rejectionKey(key, i))
+			r, _ = p.rejectedRecipients.take(rejectionKey(key, i), e.Time)
 		}
 		if r.Recipient != noName {
 			unknown = append(unknown, rejectionCount{Count: 1, Recipient: r.Recipient, Domain: r.Domain})

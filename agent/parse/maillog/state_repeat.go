@@ -1,10 +1,6 @@
 package maillog
 
-import (
-	"net/netip"
-
-	"github.com/mxshield/mxshield/agent/lib/recent"
-)
+import "net/netip"
 
 // A sessionID identifies a session of a client.
 type sessionID struct {
@@ -16,7 +12,7 @@ type sessionID struct {
 // can be treated as a repeat rather than a new offence. For example, a message with five recipients yields five
 // rejections for relaying, but is only one attempt.
 type repeatDetector struct {
-	latest recent.LRU[sessionID, latestEvent]
+	latest table[sessionID, latestEvent]
 }
 
 type latestEvent struct {
