@@ -182,7 +182,7 @@ func (p *Pipeline) observeEventLocked(line []byte, e *maillog.Event, now time.Ti
 	p.opts.Floods.ObserveEvent(e, now)
 
 	// Keep the line of an offence as evidence for a later block.
-	if p.opts.Engine.IsOffence(e.Kind) {
+	if p.opts.Engine.IsOffence(e.Kind) && len(line) > 0 {
 		p.opts.History.AddSample(p.opts.Scoring.Block.SourceOf(e.Source), maillog.MaskLogin(line, e.Login))
 	}
 }

@@ -54,7 +54,7 @@ func TestOldParserRecordReplacesNewOnesAfterRollback(t *testing.T) {
 
 		s.State.Put(pipeline.OldParserKey, []byte("?"))
 		s.restart()
-		wantEqual(t, "the client is saved after the rollback", strings.Contains(savedParser(t, s.Agent), `"client"`), false)
+		wantEqual(t, "the client is still saved", strings.Contains(savedParser(t, s.Agent), `"client"`), false)
 	})
 }
 
@@ -104,7 +104,6 @@ func cpuTime(b *testing.B) time.Duration {
 // BenchmarkBotsWithReverseDNS compares the CPU time for bots whose rejections are held, and therefore saved, with that
 // for nameless ones.
 func BenchmarkBotsWithReverseDNS(b *testing.B) {
-	const linesPerBatch = 1024
 	cost := map[bool]time.Duration{}
 	for b.Loop() {
 		for _, hasNames := range []bool{true, false} {
@@ -112,10 +111,11 @@ func BenchmarkBotsWithReverseDNS(b *testing.B) {
 			lines := botLog(hasNames)
 
 			start := cpuTime(b)
-			for part := range slices.Chunk(lines, linesPerBatch) {
+			for part := range slices.Chunk(lines, stream.MaxBatchLines) {
 				agent.Pipeline.Process(&stream.Batch{Input: "file:mail.log", Lines: part, ReadTime: time.Now()})
-				agent.Commit(b)
+				agent.State.QueueBatch()
 			}
+			agent.Commit(b)
 			cost[hasNames] += cpuTime(b) - start
 		}
 	}
