@@ -74,6 +74,17 @@ func TestFurtherDeferredMessagesOffsetNoBounces(t *testing.T) {
 	wantEqual(t, "offset bounces", offset, offsetsPerRecipient)
 }
 
+func TestRestartReturnsNoOffsetsThatBouncesHaveUsed(t *testing.T) {
+	srv := newServer()
+	srv.greylistMailboxes(10)
+	srv.deferMessage(50)
+	srv.countOffsetMisses(20, bounced)
+
+	srv.restart(t)
+	srv.wait(2 * day)
+	wantEqual(t, "offsets two days later", srv.countOffsetMisses(30, bounced), 0)
+}
+
 func TestOffsetsThatOutlastTheDay(t *testing.T) {
 	for _, tt := range []struct {
 		name      string

@@ -25,7 +25,7 @@ type offenceHistory struct {
 	lastAddress uint64 // last 64 bits of the IPv6 address that offended last, if hasAddress is set
 	hasAddress  bool
 
-	hasOffsetBounce bool // greylisting has excused a bounced recipient in this period; it is not persisted
+	hasOffsetBounce bool // greylisting has excused a bounced recipient in this period
 
 	// These are copies from before the last offence, which rank the history for eviction.
 	decayFloor  uint8 // sourceRecord.highestFloor

@@ -33,6 +33,7 @@ var detailsKeyPrefix = []byte{auxKeyPrefix, detailsKeyTag}
 const (
 	storedFlagHasAddress      = 1 << 0
 	storedFlagOffendedInTrial = 1 << 1
+	storedFlagOffsetBounce    = 1 << 2
 
 	storedFlagPenalized  = 1 << 0
 	storedFlagCounted    = 1 << 1
@@ -72,6 +73,7 @@ func appendDetails(b []byte, r *sourceRecord, hist *offenceHistory) []byte {
 	b = le.AppendUint16(b, hist.loginNames)
 	historyFlags := flagIf(hist.hasAddress, storedFlagHasAddress)
 	historyFlags |= flagIf(hist.names.offendedInTrial, storedFlagOffendedInTrial)
+	historyFlags |= flagIf(hist.hasOffsetBounce, storedFlagOffsetBounce)
 	b = append(b, historyFlags)
 	b = le.AppendUint64(b, hist.lastAddress)
 	b = le.AppendUint32(b, hist.names.overflowedAt)
@@ -142,6 +144,7 @@ func (h *offenceHistory) readDetails(in *binread.Reader) {
 	h.loginNames = in.Uint16()
 	historyFlags := in.Uint8()
 	h.hasAddress = historyFlags&storedFlagHasAddress != 0
+	h.hasOffsetBounce = historyFlags&storedFlagOffsetBounce != 0
 	h.lastAddress = in.Uint64()
 	h.names = nameList{
 		overflowedAt: in.Uint32(),
