@@ -84,8 +84,8 @@ func botLog(hasNames bool) (lines [][]byte) {
 			text := "connect from " + client
 			if step > 0 {
 				text = fmt.Sprintf("NOQUEUE: reject: RCPT from %s: 550 5.1.1 <g%dx%d@example.org>: Recipient address "+
-					"rejected: User unknown in local recipient table; from=<a@bot.example> to=<g%[2]dx%[3]d@example.org> "+
-					"proto=ESMTP helo=<bot>", client, bot, step)
+					"rejected: User unknown in local recipient table; from=<a@bot.example> "+
+					"to=<g%[2]dx%[3]d@example.org> proto=ESMTP helo=<bot>", client, bot, step)
 			}
 			lines = append(lines, fmt.Appendf(nil, "%s mx postfix/smtpd[%d]: %s", stamp, bot, text))
 		}

@@ -78,8 +78,9 @@ func (holder *eventHolder) lastLogin(e *Event, name nameKey) (at int64, isRecent
 // observeFailure reports whether a failed login is held or dropped.
 func (holder *eventHolder) observeFailure(h *header, e *Event) bool {
 	isBackend := e.MTA == Dovecot && h.loginReport.Reporter != reporterServer
+	name := h.loginReport.Name
 	switch {
-	case isBackend && holder.excusesBackendFailure(h, e), !isBackend && holder.excuseServerFailure(h.loginReport.Name, e):
+	case isBackend && holder.excusesBackendFailure(h, e), !isBackend && holder.excuseServerFailure(name, e):
 		e.Fault = ServerFault
 		return true
 	case isBackend:

@@ -24,7 +24,7 @@ const (
 // loginEvidence holds what the successful logins have shown about the password databases.
 type loginEvidence struct {
 	passedErrors table[nameKey, errorID] // the error despite which the last login of a name has succeeded
-	domainLogins table[uint64, int64]    // Unix time of the last login, by nameKey.domain
+	domainLogins table[uint64, int64]    // Unix time of the last login, by nameKey.Domain
 	FirstLoginAt int64                   `json:"first_login,omitzero"` // Unix time
 	// FirstError is the error despite which the first login has succeeded.
 	FirstError errorID        `json:"first_error,omitzero"`

@@ -9,12 +9,12 @@ import (
 	"github.com/mxshield/mxshield/agent/lib/recent"
 )
 
-// A table is a recent.LRU that is saved across restarts. A row is saved as one line of JSON, with all exported fields of
-// its key and value.
+// A table is a recent.LRU that is saved across restarts. A row is saved as one line of JSON, with all exported fields
+// of its key and value.
 //
-// The state is saved with every commit, and JSON takes as long for a row as the parser for a line. A row therefore keeps
-// its encoding until it is used again. Rows that were encoded in succession form a part, which has its own record in the
-// state file, so that a commit writes only the parts that have changed.
+// The state is saved with every commit, and JSON takes as long for a row as the parser for a line. A row therefore
+// keeps its encoding until it is used again. Rows that were encoded in succession form a part, which has its own record
+// in the state file, so that a commit writes only the parts that have changed.
 //
 // A value may be changed only through a pointer that Get, Touch or row.use has returned since the last save.
 type table[K comparable, V any] struct {
