@@ -372,7 +372,7 @@ func TestSearchFollowsQueuedMessageIntoNewerFile(t *testing.T) {
 		}
 
 		for _, q := range []Query{kimQuery(), byNetwork("192.0.2.10/32")} {
-			found := Search(t.Context(), inputs, q)
+			found := searchOne(t.Context(), inputs, q)
 			if got, want := outcome(found.Last()), tt.want+" 192.0.2.10"; got != want {
 				t.Errorf("%s, %+v: got %q, want %q", name, q, got, want)
 			}

@@ -71,7 +71,7 @@ func TestSenderIsFoundWithBATVTag(t *testing.T) {
 			// With OmitsOthers, only the forms of the mailbox select the lines.
 			q := Query{Domain: "firm.example", OmitsOthers: true, IsOwnDomain: isOurs, Hash: hashWith("key")}
 			for _, q.Mailbox = range []string{"kim@firm.example", "prvs=0456fedcba=kim@firm.example"} {
-				if found := Search(t.Context(), peer.Inputs, q); (found.Last() != nil) != isKim {
+				if found := searchOne(t.Context(), peer.Inputs, q); (found.Last() != nil) != isKim {
 					t.Errorf("%s, searching for %s in %q: got %+v", sender, q.Mailbox, lines, found.Last())
 				}
 				if found := SearchPeers(t.Context(), peer, q)[0][0]; (found.Last() != nil) != isKim {

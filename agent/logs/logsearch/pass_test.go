@@ -181,7 +181,7 @@ func TestSharedPassKeepsResultsInBusyDomain(t *testing.T) {
 func TestOtherQueryDoesNotChangeSampleOfServers(t *testing.T) {
 	log := stamp(strings.Repeat("supervisor[1]: still running\n", 1000)+postfixRemote, 1)
 	inputs := withTimestamps(writeLogInput(t, asDockerRecords(log)))
-	if Search(t.Context(), inputs, kimQuery()).Accepted == nil {
+	if searchOne(t.Context(), inputs, kimQuery()).Accepted == nil {
 		t.Fatal("the message in the container's log was not found")
 	}
 	checkSharedPass(t, "container log", inputs, []Query{kimQuery(), {Domain: "absent.example"}})
@@ -202,10 +202,10 @@ func TestUsersOfOneDomainShareParsedLines(t *testing.T) {
 func TestOmitsOthersKeepsOnlyMailOfMailbox(t *testing.T) {
 	inputs := writeLogInput(t, siteLog(maillog.Postfix, 1000, 1000))
 	q := userQuery("user7")
-	want := Search(t.Context(), inputs, q).Latest
+	want := searchOne(t.Context(), inputs, q).Latest
 
 	q.OmitsOthers = true
-	got := Search(t.Context(), inputs, q)
+	got := searchOne(t.Context(), inputs, q)
 	if got.Accepted == nil || !reflect.DeepEqual(got.Latest, want) {
 		t.Errorf("Latest = %+v, want %+v", got.Latest, want)
 	}

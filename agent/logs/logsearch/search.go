@@ -183,11 +183,6 @@ type Result struct {
 	events map[eventKey]Match // the last acceptance and the last rejection of each of the Sources
 }
 
-// Search is like SearchAll for one sender.
-func Search(ctx context.Context, inputs []stream.Input, q Query) Result {
-	return SearchAll(ctx, inputs, []Query{q})[0]
-}
-
 // SearchAll searches the logs of the inputs for several senders, until ctx is done or the search limits are reached. It
 // returns one result for each query.
 //

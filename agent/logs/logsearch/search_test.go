@@ -3,6 +3,7 @@ package logsearch
 import (
 	"bytes"
 	"compress/gzip"
+	"context"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -31,7 +32,7 @@ var (
 // searchText searches a log that consists of text.
 func searchText(t *testing.T, text string, q Query) Result {
 	t.Helper()
-	return Search(t.Context(), writeLogInput(t, text), q)
+	return searchOne(t.Context(), writeLogInput(t, text), q)
 }
 
 // byNetwork returns a query for the clients in a network.
@@ -95,7 +96,7 @@ func TestSearchFindsLastAcceptanceAndRejection(t *testing.T) {
 				if hasRejection[name] {
 					checkRejection(t, q, got)
 				} else if got.Rejected != nil || len(got.Sources) != 1 {
-					t.Errorf("Search(%+v) = %+v, want one source and no rejection", q, got)
+					t.Errorf("searchOne(%+v) = %+v, want one source and no rejection", q, got)
 				}
 			}
 		})
@@ -137,19 +138,19 @@ func TestSearchMatchesDomainsAndNetworks(t *testing.T) {
 func checkAcceptance(t *testing.T, q Query, got Result) {
 	t.Helper()
 	if !got.Complete || got.SearchedSince.IsZero() {
-		t.Errorf("Search(%+v): Complete = %v, SearchedSince = %v; want true and a time",
+		t.Errorf("searchOne(%+v): Complete = %v, SearchedSince = %v; want true and a time",
 			q, got.Complete, got.SearchedSince)
 	}
 
 	match := got.Accepted
 	if match == nil || match.Source != partner {
-		t.Fatalf("Search(%+v): Accepted = %+v, want a message from %s", q, match, partner)
+		t.Fatalf("searchOne(%+v): Accepted = %+v, want a message from %s", q, match, partner)
 	}
 	if at := match.Time.Local().Format(time.TimeOnly); at != "10:12:01" {
-		t.Errorf("Search(%+v): Accepted.Time = %s, want 10:12:01", q, at)
+		t.Errorf("searchOne(%+v): Accepted.Time = %s, want 10:12:01", q, at)
 	}
 	if strings.Contains(match.Line, "ews@") {
-		t.Errorf("Search(%+v): Accepted.Line = %q, want the sender redacted", q, match.Line)
+		t.Errorf("searchOne(%+v): Accepted.Line = %q, want the sender redacted", q, match.Line)
 	}
 }
 
@@ -157,15 +158,15 @@ func checkAcceptance(t *testing.T, q Query, got Result) {
 func checkRejection(t *testing.T, q Query, got Result) {
 	t.Helper()
 	if len(got.Sources) != 2 {
-		t.Errorf("Search(%+v): Sources = %+v, want both hosts", q, got.Sources)
+		t.Errorf("searchOne(%+v): Sources = %+v, want both hosts", q, got.Sources)
 	}
 
 	match := got.Rejected
 	if match == nil || match.Source != secondPartner || match.Kind != maillog.UnknownRecipient {
-		t.Fatalf("Search(%+v): Rejected = %+v, want an unknown recipient from %s", q, match, secondPartner)
+		t.Fatalf("searchOne(%+v): Rejected = %+v, want an unknown recipient from %s", q, match, secondPartner)
 	}
 	if strings.Contains(match.Line, "gone") {
-		t.Errorf("Search(%+v): Rejected.Line = %q, want the recipient redacted", q, match.Line)
+		t.Errorf("searchOne(%+v): Rejected.Line = %q, want the recipient redacted", q, match.Line)
 	}
 }
 
@@ -254,7 +255,7 @@ func TestSearchAcrossNewYear(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	got := Search(t.Context(), inputs, Query{Domain: "partner.example"})
+	got := searchOne(t.Context(), inputs, Query{Domain: "partner.example"})
 
 	if got.Accepted == nil || got.Accepted.Time.Local().Format(time.DateOnly) != "2026-12-31" {
 		t.Errorf("Accepted = %+v, want a message on 2026-12-31", got.Accepted)
@@ -270,7 +271,7 @@ func TestSearchReportsUnreadableLogs(t *testing.T) {
 	dir := t.TempDir()
 	for _, path := range []string{dir, filepath.Join(dir, "gone.log")} {
 		in := tail.NewFile(path, tail.FileOptions{})
-		got := Search(t.Context(), []stream.Input{in}, Query{Domain: "partner.example"})
+		got := searchOne(t.Context(), []stream.Input{in}, Query{Domain: "partner.example"})
 		if len(got.Unsearchable) != 1 {
 			t.Errorf("Search in %s: Unsearchable = %q, want that input", path, got.Unsearchable)
 		}
@@ -285,7 +286,7 @@ func TestSearchReportsTruncatedArchive(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	got := Search(t.Context(), inputs, Query{Domain: "absent.example"})
+	got := searchOne(t.Context(), inputs, Query{Domain: "absent.example"})
 	if got.Complete || len(got.ReadErrors) != 1 || !strings.Contains(got.ReadErrors[0].Error(), archive) {
 		t.Errorf("Complete = %t, ReadErrors = %q; want false and one error about %s",
 			got.Complete, got.ReadErrors, archive)
@@ -303,7 +304,7 @@ func TestSearchDatesContainerLinesByTheirRecords(t *testing.T) {
 	path := logPath(writeLogInput(t, text))
 	in := tail.NewFile(path, tail.FileOptions{ParseTimestamp: maillog.New(maillog.Options{}).Timestamp})
 
-	got := Search(t.Context(), []stream.Input{in}, Query{Domain: "partner.example"})
+	got := searchOne(t.Context(), []stream.Input{in}, Query{Domain: "partner.example"})
 	if got.Accepted == nil || !got.Accepted.Time.Equal(want) {
 		t.Errorf("Search found %+v, want a message at %s", got.Accepted, want)
 	}
@@ -357,4 +358,9 @@ func TestOnlyOwnAcceptedMailEndsSearchEarly(t *testing.T) {
 			t.Errorf("%s: the search continues = %t, want %t", name, got, tt.continues)
 		}
 	}
+}
+
+// searchOne is like SearchAll for one sender.
+func searchOne(ctx context.Context, inputs []stream.Input, q Query) Result {
+	return SearchAll(ctx, inputs, []Query{q})[0]
 }

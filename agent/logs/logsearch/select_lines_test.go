@@ -358,7 +358,7 @@ func BenchmarkSearch(b *testing.B) {
 			} {
 				b.Run(name, func(b *testing.B) {
 					for b.Loop() {
-						b.SetBytes(Search(b.Context(), inputs, q).BytesSearched)
+						b.SetBytes(searchOne(b.Context(), inputs, q).BytesSearched)
 					}
 				})
 			}

@@ -44,14 +44,11 @@ func (f File) Verify() (records map[string]int, err error) {
 	return walker.recordCounts, nil
 }
 
-// ForEach calls visit for each record of a bucket. k and v are valid only during the call. Another process may have the
-// file open for writing. An error means that records may be missing or wrong.
-func (f File) ForEach(bucket []byte, visit func(k, v []byte)) error {
-	return f.ForEachIn(bucket, nil, visit)
-}
-
-// ForEachIn is like ForEach, but skips each page for whose keys isWanted returns false. Those keys range from lo up to
-// but not including hi, and a nil hi means no upper bound. It visits all records of the other pages.
+// ForEachIn calls visit for the records of a bucket. k and v are valid only during the call. Another process may have
+// the file open for writing. An error means that records may be missing or wrong.
+//
+// If isWanted is not nil, ForEachIn skips each page for whose keys it returns false. Those keys range from lo up to but
+// not including hi, and a nil hi means no upper bound.
 func (f File) ForEachIn(bucket []byte, isWanted func(lo, hi []byte) bool, visit func(k, v []byte)) error {
 	walker, err := f.newestWalker()
 	if err != nil {

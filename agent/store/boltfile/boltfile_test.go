@@ -63,9 +63,9 @@ func wantTestRecords(t *testing.T, f File) {
 	}
 
 	got := map[string]string{}
-	must(t, f.ForEach(testBucket, func(k, v []byte) { got[string(k)] = string(v) }))
+	must(t, f.ForEachIn(testBucket, nil, func(k, v []byte) { got[string(k)] = string(v) }))
 	if diff := cmp.Diff(testRecords, got); diff != "" {
-		t.Errorf("ForEach mismatch (-want +got):\n%s", diff)
+		t.Errorf("ForEachIn mismatch (-want +got):\n%s", diff)
 	}
 }
 
