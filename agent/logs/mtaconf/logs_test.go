@@ -67,6 +67,7 @@ func TestLogsOfPostfixInstances(t *testing.T) {
 		{"two files", own, enabled + "echo maillog_file = /srv/in.log", "files=[/srv/own.log /srv/in.log]"},
 		{"the first uses syslog", ":", enabled + own, "files=[/srv/own.log] partial"},
 		{"the next uses stdout", own, enabled + "echo maillog_file = /dev/stdout", "files=[/srv/own.log] partial"},
+		{"enabled in capitals", ":", "echo multi_instance_enable = YES; " + own, "files=[/srv/own.log] partial"},
 		{"the next is disabled", own, ":", "files=[/srv/own.log]"},
 		{"the next fails", own, "exit 1", "files=[/srv/own.log] partial error"},
 	} {
