@@ -84,3 +84,18 @@ func TestLogsOfPostfixInstances(t *testing.T) {
 		}
 	}
 }
+
+func TestEximOutsideThePathStillNamesItsLog(t *testing.T) {
+	t.Setenv("PATH", t.TempDir())
+	opts := DiscoverOptions{Root: t.TempDir()}
+	writeUnderRoot(t, opts.Root, "/etc/exim4/exim4.conf", "log_file_path = /var/log/mx/%slog\n")
+
+	if got := summarizeLogSetting(t, opts, maillog.Exim); strings.Contains(got, "/var/log/mx/") {
+		t.Errorf("the config of an uninstalled Exim gives %q, want no log", got)
+	}
+
+	writeUnderRoot(t, opts.Root, "/usr/sbin/exim4", "")
+	if got := summarizeLogSetting(t, opts, maillog.Exim); !strings.Contains(got, "/var/log/mx/mainlog") {
+		t.Errorf("the config of an installed Exim gives %q, want its main log", got)
+	}
+}
