@@ -53,7 +53,7 @@ func (p *Pipeline) saveParser(put func(name string, v []byte)) {
 		return
 	}
 
-	records := p.parser.MarshalState(time.Now())
+	records := p.parser.MarshalState(p.opts.Table.TrustedNow(time.Now()))
 	for name := range p.savedParser {
 		if records[name] == nil {
 			put(parserKeyPrefix+name, nil)

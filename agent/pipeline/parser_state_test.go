@@ -69,6 +69,19 @@ func TestRecreatedStateFileGetsAllParserRecords(t *testing.T) {
 	})
 }
 
+func TestWrongClockKeepsParserRecords(t *testing.T) {
+	t.Parallel()
+	start := time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)
+	state := restartAt(t, nil, start, func(_ *testing.T, a *agenttest.Agent) {
+		a.ProcessSMTPD("4AB001: client=unknown[192.0.2.7]")
+	})
+
+	restartAt(t, state, start.Add(quarter), func(t *testing.T, a *agenttest.Agent) {
+		a.ProcessSMTPD("connect from unknown[192.0.2.8]")
+		wantEqual(t, "the client is saved", strings.Contains(savedParser(t, a), `"client":"192.0.2.7"`), true)
+	})
+}
+
 // botLog returns the lines of 4,000 bots that guess ten recipients each, all at the same time.
 func botLog(hasNames bool) (lines [][]byte) {
 	const bots, guesses = 4000, 10
