@@ -26,6 +26,7 @@ type loginEvidence struct {
 	passedErrors table[nameKey, errorID] // the error despite which the last login of a name has succeeded
 	domainLogins table[uint64, int64]    // Unix time of the last login, by nameKey.Domain
 	FirstLoginAt int64                   `json:"first_login,omitzero"` // Unix time
+	LastErrorAt  int64                   `json:"last_error,omitzero"`  // Unix time
 	// FirstError is the error despite which the first login has succeeded.
 	FirstError errorID        `json:"first_error,omitzero"`
 	PAM        pamConfigError `json:"pam,omitzero"`
@@ -93,6 +94,12 @@ func (holder *eventHolder) learnFromLogin(name nameKey, e *Event) {
 	if learned.FirstLoginAt == 0 {
 		learned.FirstLoginAt = e.Time.Unix()
 		learned.FirstError = passed
+	}
+
+	// Without errors, the databases that were broken at first have been repaired, and may have users by now.
+	if e.Time.Unix()-learned.LastErrorAt > errorMemorySeconds {
+		learned.FirstError = unknownError
+		learned.PAM.MayHaveUsers = true
 	}
 
 	// A database that has worked may have filled Dovecot's cache. The results of PAM are not cached by default.
