@@ -36,6 +36,9 @@ const minTruncatedCourierLen = 511 - len("DEBUG: ")
 type courierDaemonLog struct {
 	// LastLineMaybeSplit is set if the logger may have split the last line, so the next one may be its remainder.
 	LastLineMaybeSplit bool `json:"split,omitzero"`
+	// logsConnections is set if the daemon logs "Connection" lines. It is not saved, so that a restart corrects it
+	// after the log level has changed.
+	logsConnections bool
 }
 
 // connectionHash returns a hash of a daemon's syslog tag and a client's address and port. The port is given as logged,
@@ -63,7 +66,7 @@ func (p *courierParser) parseMailboxLine(h *header, tag []byte, e *Event) bool {
 		return false
 
 	case hasPrefix(msg, "LOGIN"):
-		return p.parseLogin(tag, msg, daemonKey, startIsTrusted, e)
+		return p.parseLogin(tag, msg, daemon, startIsTrusted, e)
 
 	case hasPrefix(msg, "Connection, ip=["):
 		addr, port, rest, ok := parseCourierAddrPort(msg[len("Connection, "):])
@@ -72,7 +75,7 @@ func (p *courierParser) parseMailboxLine(h *header, tag []byte, e *Event) bool {
 			return false
 		}
 
-		*p.logsConnections.Touch(daemonKey, maxSessions) = true
+		daemon.logsConnections = true
 		p.connections.Touch(p.connectionHash(tag, addr, port), maxSessions)
 		e.Kind = Connect
 		e.Source = addr
@@ -95,8 +98,7 @@ func (p *courierParser) parseMailboxLine(h *header, tag []byte, e *Event) bool {
 //
 // The client controls U but nothing after it. The last ip= is therefore used, and only known fields may follow it.
 // startIsTrusted is false if this line may be the remainder of the previous one.
-func (p *courierParser) parseLogin(tag, msg []byte, daemonKey uint64, startIsTrusted bool, e *Event) bool {
-	daemon := p.daemons.Get(daemonKey)
+func (p *courierParser) parseLogin(tag, msg []byte, daemon *courierDaemonLog, startIsTrusted bool, e *Event) bool {
 	daemon.LastLineMaybeSplit = true // until the line proves to be complete
 	failed := hasPrefix(msg, "LOGIN FAILED, ")
 	if !failed && !hasPrefix(msg, "LOGIN, user=") {
@@ -119,7 +121,7 @@ func (p *courierParser) parseLogin(tag, msg []byte, daemonKey uint64, startIsTru
 
 	// The line must be about a connection that the daemon has logged.
 	connection := p.connectionHash(tag, addr, port)
-	if p.logsConnections.lookup(daemonKey) && p.connections.Get(connection) == nil {
+	if daemon.logsConnections && p.connections.Get(connection) == nil {
 		connection = p.connectionHash(tag, addr, nil) // older versions log the port only for a successful login
 		if p.connections.Get(connection) == nil {
 			return false
