@@ -16,16 +16,12 @@ import (
 // Run processes batches of lines until ctx is done. The watchdog sends on the channel named probe to check that the
 // loop is running.
 func (p *Pipeline) Run(ctx context.Context, lines <-chan stream.Batch, probe <-chan struct{}) {
-	isFirstStart := !p.opts.FirstStart.IsZero()
-	if isFirstStart {
+	if !p.opts.FirstStart.IsZero() {
 		p.backfillCurrent(ctx, lines, probe)
 	}
 
-	var idle <-chan time.Time // fires when no lines arrive, to release the events that the parser holds back
-	if isFirstStart || p.hasRestoredEvents {
-		idle = time.After(heldEventInterval)
-	}
-
+	// idle fires when no lines arrive, to release the events that the parser holds back.
+	idle := time.After(heldEventInterval)
 	for ctx.Err() == nil { // no line may be processed after an interrupted backfill
 		select {
 		case <-ctx.Done():
