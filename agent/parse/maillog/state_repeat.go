@@ -12,7 +12,7 @@ type sessionID struct {
 // can be treated as a repeat rather than a new offence. For example, a message with five recipients yields five
 // rejections for relaying, but is only one attempt.
 type repeatDetector struct {
-	latest table[sessionID, latestEvent]
+	table[sessionID, latestEvent]
 }
 
 type latestEvent struct {
@@ -23,7 +23,7 @@ type latestEvent struct {
 // matchAndRecord reports whether e repeats the latest event of its session, and then records e.
 func (d *repeatDetector) matchAndRecord(e *Event, session uint64) bool {
 	repeats := d.matchesLatest(e, session)
-	latest := d.latest.Touch(sessionID{e.Source, session}, maxSessions)
+	latest := d.Touch(sessionID{e.Source, session}, maxSessions)
 	*latest = latestEvent{Sender: e.Sender, At: e.Time.Unix()}
 	return repeats
 }
@@ -31,7 +31,7 @@ func (d *repeatDetector) matchAndRecord(e *Event, session uint64) bool {
 // matchesLatest reports whether the latest event of the client's session had the same Sender as e. If the log
 // identifies no session, the caller passes noSession, and the two events must have occurred in the same second.
 func (d *repeatDetector) matchesLatest(e *Event, session uint64) bool {
-	latest := d.latest.Get(sessionID{e.Source, session})
+	latest := d.Get(sessionID{e.Source, session})
 	if latest == nil || latest.Sender != e.Sender {
 		return false
 	}
