@@ -157,6 +157,7 @@ func newReplay(cfg *config.Config, opts options, stdin io.Reader, stdout, stderr
 	parserOptions := maillog.Options{
 		MTA:               opts.mta,
 		MultipleLogs:      len(opts.files) > 1,
+		IsNeverSaved:      true,
 		Formats:           cfg.Logs.Formats,
 		Recipients:        true,
 		HoldEvents:        !opts.printEvents, // --events shows each line by itself
