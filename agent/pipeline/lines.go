@@ -16,12 +16,16 @@ import (
 // Run processes batches of lines until ctx is done. The watchdog sends on the channel named probe to check that the
 // loop is running.
 func (p *Pipeline) Run(ctx context.Context, lines <-chan stream.Batch, probe <-chan struct{}) {
-	if !p.opts.FirstStart.IsZero() {
+	isFirstStart := !p.opts.FirstStart.IsZero()
+	if isFirstStart {
 		p.backfillCurrent(ctx, lines, probe)
 	}
 
-	// idle fires when no lines arrive, to release the events that the parser holds back.
-	idle := time.After(heldEventInterval)
+	var idle <-chan time.Time // fires when no lines arrive, to release the events that the parser holds back
+	if isFirstStart || p.hasRestoredEvents {
+		idle = time.After(heldEventInterval)
+	}
+
 	for ctx.Err() == nil { // no line may be processed after an interrupted backfill
 		select {
 		case <-ctx.Done():

@@ -40,6 +40,7 @@ func (p *Pipeline) restoreParser(state *store.Writer) {
 		p.opts.Log.Warn("cannot restore the log parser state", "error", err)
 	}
 
+	p.hasRestoredEvents = p.parser.HasHeldEvents()
 	state.RegisterMany(p.saveParser)
 	state.OnRecreate(p.markParserUnsaved)
 }
