@@ -1,9 +1,8 @@
 package cluster
 
 import (
-	"encoding/json"
+	"context"
 
-	"github.com/mxshield/mxshield/agent/detect/allowlist"
 	"github.com/mxshield/mxshield/gossip/replica"
 )
 
@@ -17,18 +16,19 @@ func (c *Cluster) ConnectTo(net replica.Net) (*replica.Node, error) {
 	return c.replica, err
 }
 
+// queryFunc is a Network that only sends queries.
+type queryFunc struct {
+	Network
+	query func(request []byte) ([]byte, error)
+}
+
+func (q queryFunc) Query(_ context.Context, _ string, request []byte) ([]byte, error) {
+	return q.query(request)
+}
+
 // ExchangeThrough exchanges records with a peer. It calls query in place of the network.
 func (x *NameExchange) ExchangeThrough(peer string, query func(request []byte) ([]byte, error)) error {
-	ask := func(request namePage) (*namePage, error) {
-		encoded, _ := json.Marshal(nameMessage{&request})
-		encoded, err := query(encoded)
-		if err != nil {
-			return nil, err
-		}
-
-		var response nameMessage
-		err = json.Unmarshal(encoded, &response)
-		return response.Names, err
-	}
-	return exchangeNames(x.Records, ask, func(records []allowlist.NameRecord) { x.merge(peer, records) })
+	exchange := x.exchange()
+	exchange.Network = queryFunc{query: query}
+	return exchange.compareWith(context.Background(), peer)
 }

@@ -134,7 +134,7 @@ func (c *Cluster) askOnly(ctx context.Context, peers []string, request BlockRequ
 
 	return task.Map(peers, func(peer string) Reply {
 		reply := Reply{Node: peer}
-		if err := c.askPeer(ctx, peer, encoded, &reply.BlockResponse); err != nil {
+		if err := askPeer(ctx, c, peer, encoded, &reply.BlockResponse); err != nil {
 			return Reply{Node: peer, Err: err}
 		}
 		return reply
@@ -144,10 +144,10 @@ func (c *Cluster) askOnly(ctx context.Context, peers []string, request BlockRequ
 var errMalformedResponse = errors.New("malformed response from peer")
 
 // askPeer sends a request to one peer, and decodes its answer into response.
-func (c *Cluster) askPeer(ctx context.Context, peer string, request []byte, response any) error {
-	encoded, err := c.Query(ctx, peer, request)
+func askPeer(ctx context.Context, network Network, peer string, request []byte, response any) error {
+	encoded, err := network.Query(ctx, peer, request)
 	for errors.Is(err, gossip.ErrBusy) && task.Sleep(ctx, busyRetryDelay) {
-		encoded, err = c.Query(ctx, peer, request)
+		encoded, err = network.Query(ctx, peer, request)
 	}
 
 	switch {

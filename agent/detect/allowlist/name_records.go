@@ -57,7 +57,7 @@ type NameRecord struct {
 
 // Key identifies the record that a newer one replaces. The removals of a rule sort before its additions, so that a peer
 // that receives the records in this order never applies a removed entry.
-func (r *NameRecord) Key() string {
+func (r NameRecord) Key() string {
 	if r.IsRemoval {
 		return r.Rule + " - " + r.Origin
 	}
@@ -76,6 +76,9 @@ func (r NameRecord) Compare(other NameRecord) int {
 		r.Since.Compare(other.Since),
 	)
 }
+
+// AddsTo reports whether r replaces another version of the record.
+func (r NameRecord) AddsTo(other NameRecord) bool { return r.Compare(other) > 0 }
 
 func (r *NameRecord) isActive(now time.Time) bool {
 	return !r.IsRemoval && (r.Until.IsZero() || now.Before(r.Until))

@@ -1,6 +1,8 @@
 // Package wake notifies a goroutine that it has work to do.
 package wake
 
+import "context"
+
 // Signal wakes a goroutine that receives from it. Notifications that arrive before the next receive are coalesced into
 // one.
 type Signal chan struct{}
@@ -13,5 +15,15 @@ func (s Signal) Notify() {
 	select {
 	case s <- struct{}{}:
 	default:
+	}
+}
+
+// Wait waits for a notification. It returns false if ctx is done first.
+func (s Signal) Wait(ctx context.Context) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-s:
+		return true
 	}
 }
