@@ -49,11 +49,18 @@ func (c *Cluster) mergeUserCounts(list []replica.UserCount, isNew bool) {
 }
 
 func (c *Cluster) setPeerUsers(count replica.UserCount, isNew bool, at time.Time) {
-	if c.opts.Engine.SharesScoreOf(count.Source) {
-		c.opts.History.SetPeerUsers(count.Source, count.Users, isNew, at)
+	if !c.opts.Engine.SharesScoreOf(count.Source) {
+		return
+	}
+
+	isRecorded := c.opts.History.SetPeerUsers(count.Source, count.Users, isNew, at)
+	if isRecorded {
 		c.users.add(count, at)
 	}
 }
+
+// ForgetUsers deletes from the state file how many users the peers have reported for a client.
+func (c *Cluster) ForgetUsers(client netip.Addr) { c.users.remove(sharedPrefix(client).Addr()) }
 
 func (c *Cluster) forgetPeerReports() {
 	c.opts.History.ForgetPeerReports()
@@ -68,5 +75,5 @@ func (c *Cluster) knownSendersShard(n int) ([]netip.Addr, int) {
 
 // mergeKnownSenders stores the known senders of a peer.
 func (c *Cluster) mergeKnownSenders(list []netip.Addr) {
-	c.opts.History.Senders.MergeFromPeer(list, c.trustedNow())
+	c.opts.History.MergeKnownSenders(list, c.trustedNow())
 }

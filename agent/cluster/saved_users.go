@@ -83,6 +83,18 @@ func (c savedCount) hasExpired(hour uint32) bool {
 	return c.hour/countPeriodHours+1 < hour/countPeriodHours
 }
 
+// remove deletes the count of a source, and from the state file with its next write.
+func (s *savedUsers) remove(source netip.Addr) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if _, exists := s.counts[source.As16()]; exists {
+		delete(s.counts, source.As16())
+		s.isUnsaved = true
+		s.lastSave = time.Time{}
+	}
+}
+
 // clear deletes all counts, and from the state file with its next write.
 func (s *savedUsers) clear() {
 	s.mu.Lock()

@@ -139,6 +139,14 @@ func (p *Pipeline) processEventLocked(line []byte, e *maillog.Event, clock *engi
 		return
 	}
 
+	if !e.IsPendingMarker() && !p.parser.IsPlaceholder() {
+		p.eventCounts[e.MTA][e.Kind] += uint64(e.Count)
+	}
+	if thefts := p.opts.History.Thefts(); thefts != nil && p.isByThiefLocked(dated, thefts) {
+		p.driver.notify(func(o Observer) { o.OnLine(p.parser, nil, clock) })
+		return
+	}
+
 	p.observeEventLocked(line, e, clock.Now)
 	p.opts.MTARejects.Observe(dated, clock.Trusted())
 	p.driver.step(clock, engine.Event{Event: dated}, &p.effects)
@@ -166,13 +174,9 @@ func (p *Pipeline) startQueriesLocked(e *maillog.Event, now time.Time) {
 	}
 }
 
-// observeEventLocked counts an event and shows it to the components that watch the log, before it is scored. It also
-// keeps the line as a sample for its source.
+// observeEventLocked shows an event to the components that watch the log, before it is scored. It also keeps the
+// line as a sample for its source.
 func (p *Pipeline) observeEventLocked(line []byte, e *maillog.Event, now time.Time) {
-	if !e.IsPendingMarker() && !p.parser.IsPlaceholder() {
-		p.eventCounts[e.MTA][e.Kind] += uint64(e.Count)
-	}
-
 	p.loginNames.Observe(e)
 	p.opts.Containers.ObserveEvent(e, now)
 	endsExemption := p.opts.Proxies.ObserveEvent(e, now)

@@ -184,6 +184,7 @@ func NewCore(ctx context.Context, b *Base, observer pipeline.Observer) (*Core, e
 		AbuseReportSender: cfg.Report.From,
 		OnLocalDomain:     b.OwnMXs.Learn,
 		Inputs:            c.Inputs,
+		Logins:            b.Logins,
 		DNSLists:          b.DNSLists,
 		MTARejects:        b.MTARejects,
 		SelfCheck:         b.SelfCheck,

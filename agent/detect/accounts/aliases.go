@@ -85,7 +85,10 @@ func (set *accountSet) mergeAccounts(short, long string) {
 			existing.ActiveDays = max(network.ActiveDays, existing.ActiveDays)
 		}
 	}
-	to.EvictedNetworks = cmp.Or(to.EvictedNetworks, from.EvictedNetworks)
+	if to.EvictedNetworks == nil {
+		to.EvictedNetworks = from.EvictedNetworks
+		to.FirstEviction = from.FirstEviction
+	}
 
 	// Keep the most recent records that fit.
 	slices.SortFunc(to.Networks, func(a, b loginNetwork) int { return cmp.Compare(b.LastLogin, a.LastLogin) })

@@ -178,10 +178,12 @@ func (e *Engine) Exemptions(now time.Time) (list []block.Never) {
 		e.exemptFromPeerBlock(&row.Entry, now)
 	}
 
-	// An exemption ends with the block, also if that is removed or its node is suspended.
+	// An exemption ends with the block, also if that is removed or its node is suspended. It also ends if the logins
+	// from its network turn out to have used a stolen password.
 	needsExemption := func(b block.Entry) bool { return score.IsForGuessedAccount(&b) && !e.isIgnoredHere(&b) }
 	maps.DeleteFunc(e.loginExemptions, func(p netip.Prefix, _ bool) bool {
-		return !slices.ContainsFunc(e.opts.Table.CoveringBlocks(p, now), needsExemption)
+		isBlocked := slices.ContainsFunc(e.opts.Table.CoveringBlocks(p, now), needsExemption)
+		return !isBlocked || !e.opts.Logins.HasLoginsFrom(p.Addr())
 	})
 	for p := range e.loginExemptions {
 		list = append(list, block.Never{Prefix: p, Rule: loginExemptionRule, Sender: true})

@@ -5,16 +5,19 @@
 //	history.go   queries about all clients
 //	samples.go   the sample log lines
 //	update.go    changes
+//	thefts.go    the clients that have logged in with a stolen password
 //	persist.go   loading, saving and deleting
 package history
 
 import (
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/detect/accounts"
 	"github.com/mxshield/mxshield/agent/detect/known"
 	"github.com/mxshield/mxshield/agent/detect/score"
 	"github.com/mxshield/mxshield/agent/lib/sketch"
@@ -30,6 +33,8 @@ type History struct {
 	Senders *known.Sources
 
 	trustedNow func(time.Time) time.Time // corrects a reading of the system clock; see score.Config.TrustedNow
+
+	thefts atomic.Pointer[accounts.Thefts] // nil if there are none
 
 	mu               sync.Mutex // guards the fields below
 	scorer           *score.Scorer

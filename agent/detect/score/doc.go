@@ -22,6 +22,7 @@
 //	exemptions.go  sources whose block would affect others; they are found by sharedaddr.go and mailvolume.go
 //	trust.go       tests for a legitimate source
 //	reset.go       scores after an unblock or a lift
+//	stolen_logins.go  takes back what a stolen password has earned
 //
 // The rules:
 //

@@ -171,6 +171,38 @@ func (s *recentSet) insert(k recentKey, period uint16) bool {
 	return true
 }
 
+// remove deletes a key. The state file lists the keys in the order of their addition, and a renewed key under both of
+// its periods, so the next save writes the whole set again.
+func (s *recentSet) remove(k recentKey) {
+	before := s.len
+	for _, p := range s.periods {
+		if shard, i, found := p.search(k); found {
+			*shard = slices.Delete(*shard, i, i+1)
+			s.len--
+		}
+	}
+	if s.len == before {
+		return
+	}
+
+	for _, p := range s.periods {
+		if p.isStored {
+			s.deleteRecords(p)
+		}
+		p.lastRecord = 0
+		p.tail = nil
+		p.isStored = false
+		p.isUnsaved = true
+	}
+}
+
+// deleteRecords makes the next save delete the stored records of a period.
+func (s *recentSet) deleteRecords(p *periodKeys) {
+	for number := range p.lastRecord + 1 {
+		s.expiredRecords = append(s.expiredRecords, s.recordKey(p.period, number))
+	}
+}
+
 func (s *recentSet) isFull() bool { return s.len >= s.capacity }
 
 // expire deletes the keys from before the previous period. A key that is dated in the future, because the system clock
@@ -196,9 +228,7 @@ func (s *recentSet) removePeriods(matches func(*periodKeys) bool) (removed []*pe
 		}
 
 		removed = append(removed, p)
-		for number := range p.lastRecord + 1 {
-			s.expiredRecords = append(s.expiredRecords, s.recordKey(p.period, number))
-		}
+		s.deleteRecords(p)
 		for _, shard := range p.shards {
 			s.len -= len(shard)
 		}
