@@ -87,7 +87,7 @@ func (set *accountSet) mergeAccounts(short, long string) {
 	}
 	if to.EvictedNetworks == nil {
 		to.EvictedNetworks = from.EvictedNetworks
-		to.FirstEviction = from.FirstEviction
+		to.EvictedFirstLogin = from.EvictedFirstLogin
 	}
 
 	// Keep the most recent records that fit.

@@ -116,7 +116,7 @@ func TestEvictedNetworkIsStillTheOwners(t *testing.T) {
 	const home = "203.0.113.7"
 	s.logIn("anna", home)
 	for i := range maxLoginNetworks {
-		s.advance(time.Minute)
+		s.advance(3 * time.Hour) // slowly enough for every network to be trusted
 		s.logIn("anna", attackerInNetwork(100+i))
 	}
 	if s.tracker.accounts.find("anna").findNetwork(sourceOf(netip.MustParseAddr(home))) != nil {

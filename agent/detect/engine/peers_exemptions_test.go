@@ -95,6 +95,9 @@ func TestWhatEndsExemptionFromPeersBlock(t *testing.T) {
 	}{
 		"block expires":     {act: func(f *fixture) { f.wait(accounts.BlockDuration) }},
 		"peer is suspended": {act: func(f *fixture) { f.opts.Table.Suspend("mx2", true, f.now) }},
+		"login was a thief's": {act: func(f *fixture) {
+			f.opts.Logins.ForgetTheft(&accounts.Theft{Login: "anna", Until: f.now}, nil, f.now)
+		}},
 		"only another block remains": {act: func(f *fixture) {
 			peer := newNamedFixture(f.t, "mx3")
 			peer.attack(client)
