@@ -50,7 +50,7 @@ type RecordStore[R any] interface {
 	// Merge stores the records that a peer has sent.
 	Merge(peer string, records []R)
 	// Confirm describes the outcome of a record that has been passed to Merge.
-	Confirm(ctx context.Context, peer string, record R) Page[R]
+	Confirm(ctx context.Context, record R) Page[R]
 }
 
 // A Page is a request or a response of an Exchange.
@@ -230,7 +230,7 @@ func (x *Exchange[R]) AnswerPeer(ctx context.Context, peer string, encoded []byt
 	var response Page[R]
 	switch {
 	case request.Confirm && len(request.Records) == 1:
-		response = x.Store.Confirm(ctx, peer, request.Records[0])
+		response = x.Store.Confirm(ctx, request.Records[0])
 	case request.After != nil:
 		records := x.Store.After(*request.After)
 		response.Records = FirstPage(records)

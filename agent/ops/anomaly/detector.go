@@ -149,6 +149,7 @@ func (d *Detector) ObserveDelivery(out *maillog.Outgoing) (alarm Alarm, ok bool)
 	}
 
 	s.AlarmedAt = now
+	details.submittedAt = out.SubmittedAt
 	d.accounts.markUrgent(key)
 	return details.buildAlarm(s), true
 }

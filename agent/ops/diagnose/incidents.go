@@ -12,8 +12,8 @@ import (
 	"github.com/mxshield/mxshield/agent/detect/accounts"
 )
 
-// This file describes the incidents and locks of an account on all nodes. An incident stays on the node that opened it,
-// and account_hook runs only there, so the peers are asked each time (login_peers.go).
+// This file describes the incidents and locks of an account on all nodes. Each node has its own incident, with the
+// result of its own account_hook, so the peers are asked each time (login_peers.go).
 
 // maxIncidents limits the incidents that one node reports about a login name.
 const maxIncidents = 20
@@ -137,7 +137,7 @@ func (s *Service) accountState(login string, keys []string, peers []peerLogins) 
 	return state
 }
 
-// Describe returns sentences about the incidents, followed by those of DescribeMissingLocks. The result is empty if all
+// Describe returns sentences about the incidents, followed by those of describeMissingLocks. The result is empty if all
 // nodes have answered and none has an incident.
 func (a *AccountState) Describe() string {
 	const maxDescribed = 3
@@ -157,7 +157,7 @@ func (a *AccountState) Describe() string {
 	if !strings.Contains(a.login, "@") && slices.ContainsFunc(a.incidents, hasDomain) {
 		sentences = append(sentences, "That name matches in every domain, so look up the full address to confirm.")
 	}
-	return joinSentences(append(slices.Compact(sentences), a.DescribeMissingLocks())...)
+	return joinSentences(append(slices.Compact(sentences), a.describeMissingLocks())...)
 }
 
 func (a *AccountState) describeIncident(in nodeIncident) string {
@@ -185,8 +185,23 @@ func (a *AccountState) headline(hasBlock bool) string {
 	return text + " It " + strings.Join(clauses, ", and ") + "."
 }
 
-// DescribeMissingLocks says on which nodes a compromised account is not locked, and which nodes could not be checked.
-func (a *AccountState) DescribeMissingLocks() string {
+// DescribeLocks says on which nodes a compromised account is locked, followed by describeMissingLocks.
+func (a *AccountState) DescribeLocks() string {
+	var lockedOn []string
+	for _, in := range a.incidents {
+		if in.isLocked() && !slices.Contains(lockedOn, in.node) {
+			lockedOn = append(lockedOn, in.node)
+		}
+	}
+
+	if len(lockedOn) == 0 {
+		return a.describeMissingLocks()
+	}
+	return joinSentences("It is locked"+a.place(lockedOn...)+".", a.describeMissingLocks())
+}
+
+// describeMissingLocks says on which nodes a compromised account is not locked, and which nodes could not be checked.
+func (a *AccountState) describeMissingLocks() string {
 	var notLocked, silent string
 	if len(a.notLockedOn) > 0 {
 		notLocked = "It is not locked" + a.place(a.notLockedOn...) + ", as far as mxshield knows."

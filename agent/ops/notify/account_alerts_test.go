@@ -54,7 +54,7 @@ func (f *accountFixture) wantOneMessage(parts ...string) {
 	sources := Sources{
 		Status:          func() (control.Status, map[string]string) { return control.Status{}, nil },
 		ListedAddresses: func() []reputation.OwnAddress { return nil },
-		MissingLocks: func(string) string {
+		DescribeLocks: func(string) string {
 			f.lockQueries++
 			return notLockedOnPeer
 		},
