@@ -3,6 +3,7 @@ package daemon
 import (
 	"context"
 	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -114,15 +115,35 @@ func stopAndCompareScores(t *testing.T, host *agenttest.BusyHost, agent *agentPr
 
 	host.Close()
 
-	hasRecord := func(addr netip.Addr) bool {
-		why, err := agent.why(addr.String())
-		return err == nil && why.Known != nil
-	}
-	agent.awaitStatus("at the end of both logs", func(*control.Status) bool {
-		return hasRecord(last[0]) && hasRecord(last[1])
-	})
+	awaitRecords(t, agent, last)
 	agent.stop()
 	compareSavedScores(t, agent.state, host)
+}
+
+// awaitRecords waits until the agent has a record of each address. If that fails, it logs the last answer of why for
+// each address that has none.
+func awaitRecords(t *testing.T, agent *agentProcess, addrs []netip.Addr) {
+	t.Helper()
+	missing := map[netip.Addr]string{}
+	defer func() {
+		for addr, answer := range missing {
+			t.Logf("no record of %s: %s", addr, answer)
+		}
+	}()
+
+	agent.awaitStatus("at the end of both logs", func(*control.Status) bool {
+		clear(missing)
+		for _, addr := range addrs {
+			why, err := agent.why(addr.String())
+			if err != nil {
+				missing[addr] = fmt.Sprintf("why failed: %v", err)
+			} else if why.Known == nil {
+				answer, _ := json.Marshal(why) // it was decoded from JSON
+				missing[addr] = fmt.Sprintf("why returned %s", answer)
+			}
+		}
+		return len(missing) == 0
+	})
 }
 
 // compareSavedScores compares the scores in a state file with those of a single pass over all lines.
