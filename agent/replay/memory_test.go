@@ -9,7 +9,6 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/exec"
-	"runtime"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -26,10 +25,6 @@ func TestReplayMemoryHelperProcess(t *testing.T) {
 	if conf == "" {
 		return // this is not the child process of another test
 	}
-
-	// The heap may end in freed pages when a replay starts. Make sure that it does; see tuneGC.
-	runtime.KeepAlive(make([]byte, 8<<20))
-	runtime.GC()
 
 	args := []string{"mxshield-agent", "--config", conf, "replay", "--no-dns", "-o", "json", "-"}
 	code := runProgram(context.Background(), args, os.Stdout, io.Discard)

@@ -19,8 +19,6 @@ import (
 	"io"
 	"net/netip"
 	"os"
-	"runtime"
-	"runtime/debug"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -198,26 +196,6 @@ func newReplay(cfg *config.Config, opts options, stdin io.Reader, stdout, stderr
 	}
 	r.initEngine()
 	return r
-}
-
-// tuneGC sets up the garbage collector for a replay, and returns a function that undoes that.
-func tuneGC() (restore func()) {
-	// Frequent collections are cheap, because the large tables have no pointers. A memory limit is unsuitable, because
-	// the collector would run constantly once the history or the blocks exceeded it.
-	percent := debug.SetGCPercent(30)
-
-	// With the small heap of an ordinary log, that would be a collection every few megabytes. The ballast allows 12 MB
-	// more garbage. It is never touched, so it uses no memory. It consists of small parts, because the runtime writes
-	// zeros to all of an allocation if any of its pages has been used before.
-	ballast := make([][]byte, 40)
-	for i := range ballast {
-		ballast[i] = make([]byte, 1<<20)
-	}
-
-	return func() {
-		runtime.KeepAlive(ballast)
-		debug.SetGCPercent(percent)
-	}
 }
 
 // run replays the logs and prints the report.
