@@ -12,6 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/detect/engine"
 	"github.com/mxshield/mxshield/agent/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/health"
+	"github.com/mxshield/mxshield/agent/lib/gctune"
 	"github.com/mxshield/mxshield/agent/lib/task"
 	"github.com/mxshield/mxshield/bpf"
 )
@@ -42,7 +43,7 @@ type maintenance struct {
 	watchdogProbe   <-chan struct{}     // the watchdog sends on this channel to check that the loop is running
 	restartRequests chan *config.Config // receives the config with which the agent must restart
 
-	gc         gcTuner
+	gc         gctune.Tuner
 	lastExpire time.Time // has no monotonic reading, so comparisons use the wall clock
 }
 
@@ -106,7 +107,7 @@ func (m *maintenance) expire(now time.Time) {
 	m.lastExpire = now.Round(0) // strips the monotonic reading
 
 	m.core.Driver.Submit(engine.Tick{})
-	m.gc.adjust()
+	m.gc.Adjust()
 	m.warnings.Warn("clock", m.core.Table.ClockProblem(), nil) // an empty text removes the warning
 }
 

@@ -24,6 +24,7 @@ import (
 	"github.com/mxshield/mxshield/agent/enforce/preaccept"
 	"github.com/mxshield/mxshield/agent/health"
 	"github.com/mxshield/mxshield/agent/lib/fdstore"
+	"github.com/mxshield/mxshield/agent/lib/gctune"
 	"github.com/mxshield/mxshield/agent/lib/resolve"
 	"github.com/mxshield/mxshield/agent/lib/signals"
 	"github.com/mxshield/mxshield/gossip"
@@ -223,6 +224,7 @@ func (inst *instance) runTasks(
 	log := inst.log
 	watchdog := newWatchdog(os.Getenv, func() { sdNotify(log, "WATCHDOG=1") }, inst.onHang)
 	maint := &maintenance{
+		gc:              gctune.Tuner{Garbage: 32 << 20, MinPercent: 20, MaxPercent: 100},
 		core:            core,
 		ops:             ops,
 		cfg:             cfg,
