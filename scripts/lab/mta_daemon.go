@@ -44,18 +44,19 @@ type daemonRecipe struct {
 }
 
 var daemonRecipes = map[Kind]daemonRecipe{
-	KindExim:       eximRecipe,
-	KindCourier:    courierRecipe,
-	KindCyrus:      cyrusRecipe,
-	KindOpenSMTPD:  opensmtpdRecipe,
-	KindOpenSMTPD7: opensmtpdRecipe,
-	KindSendmail:   sendmailRecipe,
+	KindExim:        eximRecipe,
+	KindEximDovecot: eximDovecotRecipe,
+	KindCourier:     courierRecipe,
+	KindCyrus:       cyrusRecipe,
+	KindOpenSMTPD:   opensmtpdRecipe,
+	KindOpenSMTPD7:  opensmtpdRecipe,
+	KindSendmail:    sendmailRecipe,
 }
 
 // StartDaemon starts the mail server from rootDir (see Root) on host, like StartPostfix. It returns once ports 25 and
-// 587 send a greeting. For Courier it also waits for ports 143 and 110, and for Cyrus it waits only for 143, 110 and
-// 4190. It uses the options Recipients, Password, Hostname, Resolver, Syslog, Extra and Edit, and for Exim and Courier
-// also TLS.
+// 587 send a greeting. For Courier and for Exim with Dovecot it also waits for ports 143 and 110, and for Cyrus it
+// waits only for 143, 110 and 4190. It uses the options Recipients, Password, Hostname, Resolver, Syslog, Extra and
+// Edit, and for Exim and Courier also TLS.
 func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir string, o Options) (*Daemon, error) {
 	recipe, ok := daemonRecipes[kind]
 	if !ok {
@@ -117,7 +118,7 @@ func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir st
 
 	ports := []uint16{25, 587}
 	switch kind {
-	case KindCourier:
+	case KindCourier, KindEximDovecot:
 		ports = append(ports, portIMAP, portPOP3)
 	case KindCyrus:
 		ports = []uint16{portIMAP, portPOP3, portSieve}
@@ -168,7 +169,7 @@ func (o Options) inboxPath() string {
 
 // Inbox returns the concatenated text of all delivered messages. Except for Exim, it requires Options.Inbox.
 func (d *Daemon) Inbox() string {
-	if d.kind == KindExim {
+	if d.kind == KindExim || d.kind == KindEximDovecot {
 		var all []byte
 		paths, _ := filepath.Glob(d.path("mail/*/Maildir/new/*"))
 		for _, path := range paths {

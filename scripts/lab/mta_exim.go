@@ -5,6 +5,7 @@ package lab
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -20,6 +21,53 @@ var eximRecipe = daemonRecipe{
 		install -d -o Debian-exim -g Debian-exim -m 755 /var/log/exim
 		install -d -o vmail -g vmail -m 700 /var/vmail
 		exec /usr/sbin/exim4 -bdf -q30m`,
+}
+
+// eximDovecotRecipe is like eximRecipe, but Dovecot checks the logins and serves IMAP and POP3.
+var eximDovecotRecipe = daemonRecipe{
+	displayName: eximRecipe.displayName,
+	packageName: "exim4-daemon-heavy",
+	bindMounts:  append(slices.Clone(eximRecipe.bindMounts), "dovecot:etc/dovecot"),
+	configFiles: eximDovecotFiles,
+	logFile:     eximRecipe.logFile,
+	startScript: "dovecot" + eximRecipe.startScript,
+}
+
+// eximAuthListener is the socket through which Exim asks Dovecot to check a login.
+const eximAuthListener = `
+  unix_listener auth-client {
+    mode = 0600
+    user = Debian-exim
+  }
+`
+
+// eximDovecotAuthenticators is the last section of Exim's configuration if Dovecot checks the logins.
+const eximDovecotAuthenticators = `begin authenticators
+plain_server:
+  driver = dovecot
+  public_name = PLAIN
+  server_socket = /run/dovecot/auth-client
+  server_set_id = $auth1
+login_server:
+  driver = dovecot
+  public_name = LOGIN
+  server_socket = /run/dovecot/auth-client
+  server_set_id = $auth1
+`
+
+// eximDovecotFiles returns the configuration files for Exim and Dovecot. o.Extra is for Exim.
+func eximDovecotFiles(o Options) (map[string]string, error) {
+	files, err := eximFiles(o)
+	if err != nil {
+		return nil, err
+	}
+	otherSections, _, _ := strings.Cut(files["conf/exim4.conf"], "begin authenticators\n")
+	files["conf/exim4.conf"] = otherSections + eximDovecotAuthenticators
+
+	dovecotOptions := Options{Syslog: o.Syslog, Mailboxes: true}
+	files["dovecot/dovecot.conf"] = dovecotConf("2.3", eximAuthListener, dovecotOptions)
+	files["dovecot/users"] = dovecotUsers(o)
+	return files, nil
 }
 
 // eximFiles returns the configuration files for Exim. o.Extra has options for the main section, optionally followed by

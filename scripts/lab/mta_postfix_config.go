@@ -135,10 +135,19 @@ postlog    unix-dgram n  -  n  -    1  postlogd
 `
 }
 
+// postfixAuthListener is the socket through which Postfix asks Dovecot to check a login.
+const postfixAuthListener = `
+  unix_listener /var/spool/postfix/private/auth {
+    mode = 0660
+    user = postfix
+    group = postfix
+  }
+`
+
 // dovecotConf returns a Dovecot configuration that serves only authentication, unless o.Mailboxes is set. It disables
 // the usual two-second delay after a failed login and Dovecot's per-address penalty, because the lab measures whether
 // mxshield slows an attacker down. Dovecot still sends failure replies only twice per second.
-func dovecotConf(version string, o Options) string {
+func dovecotConf(version, authListener string, o Options) string {
 	// Dovecot 2.4 has changed the syntax of most of these settings.
 	head := `auth_failure_delay = 0
 disable_plaintext_auth = no
@@ -195,12 +204,5 @@ service anvil {
     mode = 0
   }
 }
-service auth {
-  unix_listener /var/spool/postfix/private/auth {
-    mode = 0660
-    user = postfix
-    group = postfix
-  }
-}
-`
+service auth {` + authListener + "}\n"
 }

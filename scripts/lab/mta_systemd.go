@@ -23,13 +23,14 @@ func MailHostOptions(rootDir string, o Options) (SystemdOptions, error) {
 
 	// Store the Dovecot accounts under another file name, because the agent's systemd unit makes /etc/dovecot/users
 	// inaccessible.
-	dovecot := strings.ReplaceAll(dovecotConf(info.Dovecot, o), "/etc/dovecot/users", "/etc/dovecot/accounts")
+	dovecot := dovecotConf(info.Dovecot, postfixAuthListener, o)
+	dovecot = strings.ReplaceAll(dovecot, "/etc/dovecot/users", "/etc/dovecot/accounts")
 	files := map[string]string{
 		"/etc/postfix/main.cf":      new(Postfix).mainCf(info, o),
 		"/etc/postfix/master.cf":    masterCf(o),
 		"/etc/postfix/recipients":   formatRecipients(o, "%[1]s %[1]s/Maildir/\n"),
 		"/etc/dovecot/dovecot.conf": dovecot,
-		"/etc/dovecot/accounts":     formatRecipients(o, "%s:{PLAIN}"+o.Password+"::::::\n"),
+		"/etc/dovecot/accounts":     dovecotUsers(o),
 		"/usr/sbin/postconf":        wrapperScript(rootDir, "/usr/sbin/postconf"),
 		"/usr/bin/doveconf":         wrapperScript(rootDir, "/usr/bin/doveconf"),
 	}

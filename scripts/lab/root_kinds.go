@@ -34,6 +34,8 @@ const (
 	KindPassdb23 Kind = "passdb23" // Postfix, Dovecot 2.3 with all password drivers, and their database servers
 	KindPassdb24 Kind = "passdb24" // the same with Dovecot 2.4
 
+	KindEximDovecot Kind = "exim+dovecot" // Exim, Dovecot 2.3 with its IMAP and POP3 servers, and rsyslog
+
 	kindResolved Kind = "resolved" // systemd-resolved and the D-Bus daemon
 
 	// The following root file systems are built from a newer Debian release; see suiteByKind.
@@ -79,6 +81,7 @@ var suiteByKind = map[Kind]string{
 	KindDebian12Rsyslog: "bookworm",
 	KindDebian13Rsyslog: "trixie",
 	KindDebian12Web:     "bookworm",
+	KindEximDovecot:     "bookworm",
 
 	KindLinux510:      "bullseye",
 	KindLinux61:       "bookworm",
@@ -101,6 +104,10 @@ var rootPackages = map[Kind][]string{
 	KindExim:       {"exim4-daemon-light", "php-cli", "rsyslog"},
 	KindOpenSMTPD:  {"opensmtpd", "rsyslog"},
 	KindOpenSMTPD7: {"opensmtpd", "rsyslog"},
+	// Debian 12's exim4-daemon-light lacks the dovecot authenticator.
+	KindEximDovecot: {
+		"exim4-daemon-heavy", "dovecot-core", "dovecot-imapd", "dovecot-pop3d", "rsyslog", "sed", "grep", "gawk",
+	},
 	KindSendmail: {
 		"sendmail-bin", "sendmail-cf", "sensible-mda", "m4", "sasl2-bin", "libsasl2-modules", "rsyslog", "sed", "grep",
 	},

@@ -26,6 +26,12 @@ var postInstallSteps = map[Kind][]func(root string) error{
 		mkdirStep("etc/exim4", 0, 0, 0o755),
 		symlinkStep("exim4", "usr/sbin/exim"),
 	},
+	KindEximDovecot: {
+		mkdirStep("var/spool/exim4", uidExim, uidExim, 0o750),
+		mkdirStep("var/lib/dovecot", 0, 0, 0o755),
+		symlinkStep("exim4", "usr/sbin/exim"),
+		symlinkStep("gawk", "usr/bin/awk"),
+	},
 	KindOpenSMTPD:  openSMTPDPostInstallSteps,
 	KindOpenSMTPD7: openSMTPDPostInstallSteps,
 	KindSendmail: {
