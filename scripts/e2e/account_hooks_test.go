@@ -38,16 +38,21 @@ func hookExample(t *testing.T, hook, intro string) string {
 	return example.String()
 }
 
-// accountHookHost is a Postfix and Dovecot on which the account hooks are set up as lock-account describes.
+// A commandRunner is a mail server in whose root file system a test can run commands.
+type commandRunner interface {
+	Run(args ...string) ([]byte, error)
+}
+
+// accountHookHost is an MTA and a Dovecot on which the account hooks are set up as lock-account describes.
 type accountHookHost struct {
 	*rig
-	postfix *lab.Postfix
+	server commandRunner
 }
 
 // sh runs a shell script with the given arguments in the mail server's root file system, and returns its output.
 func (h accountHookHost) sh(script string, args ...string) string {
 	h.t.Helper()
-	out, err := h.postfix.Run(append([]string{"sh", "-ec", script, "sh"}, args...)...)
+	out, err := h.server.Run(append([]string{"sh", "-ec", script, "sh"}, args...)...)
 	if err != nil {
 		h.t.Fatal(err)
 	}
@@ -66,7 +71,7 @@ func (h accountHookHost) lock(login string) {
 // expectLockToFail checks that lock-account fails with a message that contains want.
 func (h accountHookHost) expectLockToFail(login, want string) {
 	h.t.Helper()
-	out, err := h.postfix.Run("/lock-account", login)
+	out, err := h.server.Run("/lock-account", login)
 	if err == nil {
 		h.t.Errorf("lock-account %q succeeded, want an error", login)
 	}
@@ -162,6 +167,7 @@ func TestShippedHooksLockAndUnlockAccount(t *testing.T) {
 			h := accountHookHost{r, r.mta.(*lab.Postfix)}
 			h.installHooks(tt.version)
 			h.testLockAndUnlock()
+			h.testCallsForPeers()
 			h.testUnusualInput()
 		})
 	}
@@ -222,7 +228,8 @@ func (h accountHookHost) testLockAndUnlock() {
 	awaitClose()
 
 	h.eventually("no smtpd uses the old passdbs", func() bool { return !h.canSend("user5@example.org") })
-	mustSucceed(t, h.postfix.Reload(t.Context())) // waits for the remaining smtpd processes to exit
+	postfix := h.mta.(*lab.Postfix)
+	mustSucceed(t, postfix.Reload(t.Context())) // waits for the remaining smtpd processes to exit
 	for login, want := range map[string]bool{
 		"user1@example.org": false,
 		"USER1@example.org": false,
@@ -239,6 +246,31 @@ func (h accountHookHost) testLockAndUnlock() {
 	h.expectList("# comment\nuser4@example.org\nuser5@example.org\n")
 	h.eventually("the account is unlocked", func() bool { return h.canSend("user1@example.org") })
 	h.expectPrivateList("/etc/dovecot/locked")
+}
+
+// testCallsForPeers makes the calls that the incidents of other nodes can cause. Their names may be unknown on this
+// host, and a call may be repeated.
+func (h accountHookHost) testCallsForPeers() {
+	const listBefore = "# comment\nuser4@example.org\nuser5@example.org\n"
+
+	// The first name has never logged in, and the others are not in the user database.
+	logins := []string{"user7@example.org", "x+tag@example.net", "y"}
+	h.sh(`for login; do /unlock-account "$login"; done`, logins...)
+	h.expectList(listBefore)
+
+	out := h.sh(`for login; do /lock-account "$login" & /lock-account "$login" & done 2>&1; wait`, logins...)
+	if want := strings.Repeat("locked\n", 2*len(logins)); out != want {
+		h.t.Errorf("two locks each of %q printed %q, want %q", logins, out, want)
+	}
+	h.expectList(listBefore + strings.Join(logins, "\n") + "\n")
+
+	// One unlock reverses both locks.
+	h.sh(`for login; do /unlock-account "$login"; done`, logins...)
+	h.expectList(listBefore)
+
+	// The delivery services look up the name "-" for every recipient, so it must never be in the list.
+	h.expectLockToFail("-", "unsupported characters")
+	h.expectList(listBefore)
 }
 
 // missingListScript deletes the list and runs unlock-account without it. It then leaves the lock file of a killed hook,

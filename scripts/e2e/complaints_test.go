@@ -217,7 +217,7 @@ func TestOnlyDovecotCanUseItsComplaintSocket(t *testing.T) {
 			h.sh("sed -i 's/.*#later//' /etc/dovecot/dovecot.conf")
 			h.sh(useSystemUserScript, tt.userdb)
 			r.eventually("the user's shell cannot use the socket", func() bool {
-				_, err := h.postfix.Run("chroot", "--userspec=user1@example.org", "/",
+				_, err := h.server.Run("chroot", "--userspec=user1@example.org", "/",
 					"sh", "-c", "[ -S $0 ] && [ ! -w $0 ]", "/run/dovecot/complain")
 				return err == nil
 			})
