@@ -3,7 +3,6 @@
 package e2e
 
 import (
-	"encoding/json"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -22,8 +21,8 @@ const (
 	reportedLogin   = "user2@example.org" // the operator locks it after a complaint
 	unaffectedLogin = "user3@example.org"
 
-	stolenPassword = "secret" // the first password of all accounts
-	newPassword    = "changed"
+	oldPassword = "secret" // of all accounts
+	newPassword = "changed"
 
 	// maxLockDelay is the time from the start of the first hook after which no node may accept the thief's login.
 	maxLockDelay = 5 * time.Second
@@ -137,6 +136,10 @@ func (n submissionNode) tryLogin(port uint16, a loginAttempt) lab.Result {
 	return run(n.t.Context(), n.topology.Net, a.from, n.port(port), o)
 }
 
+// isLoginRejected reports whether the server has rejected the credentials. A dropped connection or a temporary SMTP
+// error does not count.
+func isLoginRejected(r lab.Result) bool { return r.Rejected == 1 && !strings.HasPrefix(r.Last, "4") }
+
 // forEachService calls f concurrently for IMAP and SMTP submission on each node, and waits for the calls.
 func (s *theftSite) forEachService(f func(n submissionNode, port uint16)) {
 	var calls sync.WaitGroup
@@ -157,10 +160,10 @@ func (s *theftSite) expectAccepted(a loginAttempt) {
 	})
 }
 
-// expectRejected checks that all services reject the login. A dropped connection does not count as a rejection.
+// expectRejected checks that all services reject the login.
 func (s *theftSite) expectRejected(a loginAttempt) {
 	s.forEachService(func(n submissionNode, port uint16) {
-		if got := n.tryLogin(port, a); got.Rejected != 1 {
+		if got := n.tryLogin(port, a); !isLoginRejected(got) {
 			s.t.Errorf("login as %s from %s on %s port %d: %+v, want a rejection", a.login, a.from, n.name, port, got)
 		}
 	})
@@ -190,11 +193,11 @@ func (s *theftSite) expectHookCalls(login string, want ...string) {
 
 // testOwnersLogIn uses the accounts on mx1 and mx2. mx3 does not see the names of the two that are locked later.
 func (s *theftSite) testOwnersLogIn() {
-	s.expectAccepted(loginAttempt{ownerAddr, unaffectedLogin, stolenPassword})
+	s.expectAccepted(loginAttempt{ownerAddr, unaffectedLogin, oldPassword})
 
 	for _, n := range []submissionNode{s.mx1, s.mx2} {
 		for _, login := range []string{stolenLogin, reportedLogin} {
-			owner := loginAttempt{ownerAddr, login, stolenPassword}
+			owner := loginAttempt{ownerAddr, login, oldPassword}
 			if got := n.tryLogin(143, owner); got.Accepted != 1 {
 				s.t.Errorf("IMAP login as %s on %s: %+v, want success", login, n.name, got)
 			}
@@ -247,10 +250,10 @@ func (n submissionNode) awaitDeliveries(status string, want int) {
 
 // testAutomaticLock measures how long the thief can still log in after the first hook has started.
 func (s *theftSite) testAutomaticLock() {
-	thief := loginAttempt{thiefAddr, stolenLogin, stolenPassword}
+	thief := loginAttempt{thiefAddr, stolenLogin, oldPassword}
 	firstHook := s.sendSpamUntilDetected(thief)
 
-	// The thief tries each service until it is rejected. The delay includes Dovecot's wait before a negative reply.
+	// The thief tries each service until it is rejected. Dovecot can delay that reply by half a second.
 	s.forEachService(func(n submissionNode, port uint16) {
 		for {
 			start := time.Since(firstHook)
@@ -258,7 +261,7 @@ func (s *theftSite) testAutomaticLock() {
 			end := time.Since(firstHook)
 
 			switch {
-			case got.Rejected == 1 && start <= maxLockDelay:
+			case isLoginRejected(got) && start <= maxLockDelay:
 				s.t.Logf("%s port %d rejected the login that began %.2f s after the first hook, and replied at %.2f s",
 					n.name, port, start.Seconds(), end.Seconds())
 				return
@@ -272,20 +275,11 @@ func (s *theftSite) testAutomaticLock() {
 	})
 
 	s.expectHookCalls(stolenLogin, "lock-account")
-	s.expectAccepted(loginAttempt{ownerAddr, unaffectedLogin, stolenPassword})
-}
-
-// nodeStates is the part of the replies about accounts that describes each node.
-type nodeStates struct {
-	Nodes []struct {
-		Node      string
-		State     string
-		Incidents []control.AccountCase
-	}
+	s.expectAccepted(loginAttempt{ownerAddr, unaffectedLogin, oldPassword})
 }
 
 // expectStates checks that the reply to a command has the same state for all three nodes.
-func (s *theftSite) expectStates(reply nodeStates, want string) {
+func (s *theftSite) expectStates(reply control.Done, want string) {
 	s.t.Helper()
 	var matching []string
 	for _, n := range reply.Nodes {
@@ -295,8 +289,7 @@ func (s *theftSite) expectStates(reply nodeStates, want string) {
 	}
 	slices.Sort(matching)
 	if !slices.Equal(matching, []string{"mx1", "mx2", "mx3"}) {
-		text, _ := json.Marshal(reply)
-		s.t.Errorf("the reply is %s, want the state %s for all three nodes", text, want)
+		s.t.Errorf("the nodes replied %+v, want the state %s for all three", reply.Nodes, want)
 	}
 }
 
@@ -304,7 +297,7 @@ func (s *theftSite) expectStates(reply nodeStates, want string) {
 func (s *theftSite) testListing() {
 	s.eventually("mx2 lists a confirmed lock for each node", func() bool {
 		locked := 0
-		for _, n := range ctlJSON[nodeStates](s.mx2.rig, "accounts").Nodes {
+		for _, n := range ctlJSON[control.Accounts](s.mx2.rig, "accounts").Nodes {
 			if len(n.Incidents) == 1 && n.Incidents[0].LockState() == control.LockConfirmed {
 				locked++
 			}
@@ -314,14 +307,15 @@ func (s *theftSite) testListing() {
 
 	list := s.mx2.mustCtl("accounts")
 	s.t.Logf("accounts on mx2:\n%s", list)
-	expectContains(s.t, "accounts on mx2", list, stolenLogin, "mx1")
+	expectContains(s.t, "accounts on mx2", list, stolenLogin, "locked on mx1, mx2, mx3")
 	expectLacks(s.t, "accounts on mx2", list, "no problems found", "not locked", reportedLogin)
 }
 
 // testManualLock locks another account from the node that has never seen its name.
 func (s *theftSite) testManualLock() {
-	s.expectStates(ctlJSON[nodeStates](s.mx3.rig, "accounts", "lock", reportedLogin), "locked")
-	s.expectRejected(loginAttempt{thiefAddr, reportedLogin, stolenPassword})
+	reply := ctlJSON[control.Done](s.mx3.rig, "accounts", "lock", reportedLogin)
+	s.expectStates(reply, control.LockConfirmed)
+	s.expectRejected(loginAttempt{thiefAddr, reportedLogin, oldPassword})
 	s.expectHookCalls(reportedLogin, "lock-account")
 }
 
@@ -360,15 +354,15 @@ func (s *theftSite) testClear() {
 		for _, n := range s.allNodes() {
 			n.sh(changePasswordScript, login, newPassword)
 		}
-		reply := ctlJSON[nodeStates](node.rig, "accounts", "clear", login, "--fixed", "--exit-code")
-		s.expectStates(reply, "cleared")
+		reply := ctlJSON[control.Done](node.rig, "accounts", "clear", login, "--fixed", "--exit-code")
+		s.expectStates(reply, control.NodeCleared)
 	}
 
 	for _, login := range []string{stolenLogin, reportedLogin} {
 		s.expectAccepted(loginAttempt{ownerAddr, login, newPassword})
 		s.expectHookCalls(login, "lock-account", "unlock-account")
 	}
-	s.expectRejected(loginAttempt{thiefAddr, stolenLogin, stolenPassword})
+	s.expectRejected(loginAttempt{thiefAddr, stolenLogin, oldPassword})
 }
 
 // testQueuedSpam flushes the spam that mx1 has deferred since before the lock. The remote MX host now rejects it.
