@@ -14,6 +14,7 @@ type Theft struct {
 	From, Until time.Time // Until is by the clock of this node
 
 	Owner   []netip.Prefix // networks that some node has seen the account use before From
+	Shared  []netip.Prefix // clients in the thief's networks from which other users log in on some node
 	Thieves []netip.Prefix // clients that some node has found in the thief's networks
 }
 
@@ -24,6 +25,9 @@ func (t *Theft) includes(at uint32) bool {
 
 // listsAsOwner reports whether Owner has the network of s.
 func (t *Theft) listsAsOwner(s source) bool { return slices.Contains(t.Owner, s.networkPrefix()) }
+
+// IsShared reports whether Shared has the client with address a.
+func (t *Theft) IsShared(a netip.Addr) bool { return slices.Contains(t.Shared, sourceOf(a).prefix()) }
 
 // Thefts is an index of a list of thefts. It is safe for concurrent use.
 type Thefts struct {
