@@ -96,9 +96,31 @@ type AccountState struct {
 	silent      []string       // peers that have not answered
 }
 
+// A nodeIncident is an incident that one or more nodes have. Its LockTime is that of the earliest lock.
 type nodeIncident struct {
 	incident
-	node string
+	nodes []string
+}
+
+// add adds the incident of a node, unless it joins one that differs only in the time of its lock.
+func (a *AccountState) add(in incident, node string) {
+	for i := range a.incidents {
+		known := &a.incidents[i]
+		other := in
+		other.LockTime = known.LockTime
+		if other != known.incident {
+			continue
+		}
+
+		if !slices.Contains(known.nodes, node) {
+			known.nodes = append(known.nodes, node)
+		}
+		if in.LockTime.Before(known.LockTime) {
+			known.LockTime = in.LockTime
+		}
+		return
+	}
+	a.incidents = append(a.incidents, nodeIncident{in, []string{node}})
 }
 
 // LookUpAccount asks all nodes for their incidents about a login name. It takes at most a few seconds.
@@ -124,7 +146,7 @@ func (s *Service) accountState(login string, keys []string, peers []peerLogins) 
 			state.notLockedOn = append(state.notLockedOn, response.node)
 		}
 		for _, in := range response.Incidents {
-			state.incidents = append(state.incidents, nodeIncident{in, response.node})
+			state.add(in, response.node)
 		}
 	}
 
@@ -145,11 +167,12 @@ func (a *AccountState) Describe() string {
 	for i, in := range a.incidents {
 		if i < maxDescribed {
 			sentences = append(sentences, a.describeIncident(in))
-		} else if !slices.Contains(otherNodes, in.node) {
-			otherNodes = append(otherNodes, in.node)
+		} else {
+			otherNodes = append(otherNodes, in.nodes...)
 		}
 	}
 	if len(otherNodes) > 0 {
+		otherNodes = slices.Compact(slices.Sorted(slices.Values(otherNodes)))
 		sentences = append(sentences, "It has more incidents"+a.place(otherNodes...)+".")
 	}
 
@@ -161,7 +184,7 @@ func (a *AccountState) Describe() string {
 }
 
 func (a *AccountState) describeIncident(in nodeIncident) string {
-	return fmt.Sprintf("Account %s %s.", a.login, in.describe(a.place(in.node)))
+	return fmt.Sprintf("Account %s %s.", a.login, in.describe(a.place(in.nodes...)))
 }
 
 // headline returns a sentence about the first incident, and at most one about what qualifies it. hasBlock is set if
@@ -185,15 +208,20 @@ func (a *AccountState) headline(hasBlock bool) string {
 	return text + " It " + strings.Join(clauses, ", and ") + "."
 }
 
-// DescribeLocks says on which nodes a compromised account is locked, followed by describeMissingLocks.
-func (a *AccountState) DescribeLocks() string {
-	var lockedOn []string
+// lockedOn returns the nodes that have locked the account, sorted.
+func (a *AccountState) lockedOn() (nodes []string) {
 	for _, in := range a.incidents {
-		if in.isLocked() && !slices.Contains(lockedOn, in.node) {
-			lockedOn = append(lockedOn, in.node)
+		if in.isLocked() {
+			nodes = append(nodes, in.nodes...)
 		}
 	}
+	slices.Sort(nodes)
+	return slices.Compact(nodes)
+}
 
+// DescribeLocks says on which nodes a compromised account is locked, followed by describeMissingLocks.
+func (a *AccountState) DescribeLocks() string {
+	lockedOn := a.lockedOn()
 	if len(lockedOn) == 0 {
 		return a.describeMissingLocks()
 	}
