@@ -1,9 +1,6 @@
 package accountsync
 
-import (
-	"context"
-	"time"
-)
+import "context"
 
 // These functions are the steps that Run takes in its goroutines, so that a test can choose their order.
 
@@ -20,4 +17,4 @@ func (s *Service) AskPeersAndApply(ctx context.Context) bool { return s.askPeers
 func (s *Service) Compare(ctx context.Context, peer string) { s.exchange.Compare(ctx, peer) }
 
 // StartupWait is how long after its start a node waits for silent peers.
-const StartupWait time.Duration = startupWait
+const StartupWait = startupWait
