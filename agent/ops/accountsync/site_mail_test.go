@@ -32,7 +32,8 @@ func (n *node) newQueueID() string {
 // logLogin logs a login, and returns the queue ID of the message that is submitted in its session.
 func (n *node) logLogin(at time.Time, login, client string) (queueID string) {
 	queueID = n.newQueueID()
-	n.logf(at, "submission/smtpd[7]: %s: client=unknown[%s], sasl_method=PLAIN, sasl_username=%s", queueID, client, login)
+	n.logf(at, "submission/smtpd[7]: %s: client=unknown[%s], sasl_method=PLAIN, sasl_username=%s",
+		queueID, client, login)
 	return queueID
 }
 
