@@ -19,6 +19,15 @@ func TestQueuedSpamDoesNotLockAgain(t *testing.T) {
 		{name: "direct", deliver: (*node).deliver},
 		{name: "content filter", deliver: func(n *node, queued []message) { n.deliver(n.filter(queued)) }},
 		{
+			name: "content filter and restart",
+			deliver: func(n *node, queued []message) {
+				reinjected := n.filter(queued)
+				n.readLog()
+				n.restart()
+				n.deliver(reinjected)
+			},
+		},
+		{
 			name:    "webmail login of the owner",
 			clients: []string{webmailServer},
 			deliver: func(n *node, queued []message) {

@@ -50,8 +50,12 @@ func (set *accountSet) getOrCreate(key uint64, now uint32) *account {
 // find returns the account with the given key, or nil.
 func (set *accountSet) find(key uint64) *account { return set.shards[key%numShards].accounts[key] }
 
-// markUrgent makes the next Save include the account with the given key, if its shard has changed.
-func (set *accountSet) markUrgent(key uint64) { set.shards[key%numShards].mustSaveNow = true }
+// markUrgent records that the account with the given key has changed, and makes the next Save include it.
+func (set *accountSet) markUrgent(key uint64) {
+	s := &set.shards[key%numShards]
+	s.dirty = true
+	s.mustSaveNow = true
+}
 
 // remove deletes an account, if it exists.
 func (set *accountSet) remove(key uint64) {
