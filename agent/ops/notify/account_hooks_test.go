@@ -24,6 +24,7 @@ func TestLockDoesNotOvertakeUnlock(t *testing.T) {
 		n := New(Options{
 			Channels:     []Channel{hook(accountHook, time.Second), hook(unlockHook, 5*time.Second)},
 			ScheduleSave: func() {},
+			AwaitSave:    func() {},
 			TrustedNow:   func(now time.Time) time.Time { return now },
 			OnSent:       func() {},
 			OnHookEnded:  func(kind string, _ []string, _ string, _ error) { ended <- kind },

@@ -41,6 +41,7 @@ const updateInterval = 30 * time.Second
 func newTestNotifier(o Options) *Notifier {
 	o.TrustedNow = func(now time.Time) time.Time { return now }
 	o.ScheduleSave = func() {}
+	o.AwaitSave = func() {}
 	o.OnSent = func() {}
 	o.OnHookEnded = func(string, []string, string, error) {}
 	return New(o)

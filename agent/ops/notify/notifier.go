@@ -63,6 +63,7 @@ type Options struct {
 	Topics       []*Topic // topics of all alerts that may be passed to Update
 	Saved        []byte   // data that Save returned before the restart
 	ScheduleSave func()   // requests that Save be called soon
+	AwaitSave    func()   // waits until all state is on disk, or cannot be written
 	// TrustedNow returns the time by which undelivered messages and the weekly counts are aged. It differs from now
 	// only while the system clock appears to be wrong; see block.Table.TrustedNow.
 	TrustedNow func(now time.Time) time.Time

@@ -100,6 +100,11 @@ func (n *Notifier) deliverLoop(ctx context.Context, box *outbox) {
 			continue
 		}
 
+		// After a crash, an account must not be locked without an incident, because nothing would unlock it.
+		if box.channel.Kind == accountHook {
+			n.opts.AwaitSave()
+		}
+
 		response, err := n.send(ctx, box, m)
 		if ctx.Err() != nil && err != nil {
 			return // the message stays queued and is retried after the restart
