@@ -98,3 +98,22 @@ func TestAnswerNamesPeerWithUnknownIncidents(t *testing.T) {
 		}
 	}
 }
+
+func TestAnswerNamesAllNodesWithLockInOneSentence(t *testing.T) {
+	const login = "anna.doe@ours.example"
+	mx1, mx2 := newAccountService(t, "mx1"), newAccountService(t, "mx2")
+	mx1.Peers = respondingPeer(func(request []byte) ([]byte, error) {
+		response, _ := mx2.AnswerLoginRequest(request)
+		return response, nil
+	})
+	for i, node := range []*Service{mx2, mx1} {
+		node.Logins.OpenCase(control.AccountCase{Login: login, Kind: control.CaseHacked, Since: now})
+		node.Logins.RecordLock(login, control.LockConfirmed, now.Add(time.Duration(i)*time.Second))
+	}
+
+	want := "Account " + login + " may be compromised and was locked by account_hook at " + control.LocalTime(now) +
+		" on mx1, mx2. Its owner cannot log in on mx1, mx2 until"
+	if got := mx1.Diagnose(t.Context(), login).Words; !strings.HasPrefix(got, want) {
+		t.Errorf("the answer is %q, want it to start with %q", got, want)
+	}
+}
