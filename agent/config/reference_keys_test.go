@@ -240,7 +240,8 @@ var keyDocs = []keyDoc{
 	{key: "abuseipdb.report", with: "key_file: /etc/mxshield/abuseipdb.key", def: "false", example: "true",
 		meaning: "Report newly blocked attackers automatically."},
 	{key: "account_hook", limit: absolutePath, example: "/usr/share/mxshield/hooks/lock-account",
-		meaning: "Hook to [lock an account](abuse.md#lock-accounts-automatically) that any node reports as compromised."},
+		meaning: "Hook to [lock an account](abuse.md#lock-accounts-automatically) " +
+			"that any node reports as compromised."},
 	{key: "unlock_hook", limit: absolutePath, example: "/usr/share/mxshield/hooks/unlock-account",
 		meaning: "Hook to run when a compromised account is cleared."},
 	{key: "privacy", meaning: "Retention of [personal data](security.md#retention-of-personal-data)."},

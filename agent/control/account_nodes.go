@@ -3,9 +3,9 @@ package control
 // AccountNode is what one node says about its incidents, or about the outcome of a lock or a clear.
 type AccountNode struct {
 	Node string `json:"node"` // name of the node
-	// State is no_answer or too_old for a peer that has not taken part. Otherwise it is ok or truncated in a list. After
-	// a lock, it is locked, no_hook, unconfirmed, failed, used, pending, held or refused. After a clear, it is cleared,
-	// stays_locked, unlock_failed, pending or refused.
+	// State is no_answer or too_old for a peer that has not taken part. Otherwise it is ok or truncated in a list.
+	// After a lock, it is locked, no_hook, unconfirmed, failed, used, pending, held or refused. After a clear, it is
+	// cleared, stays_locked, unlock_failed, pending or refused.
 	State     string        `json:"state"`
 	Incidents []AccountCase `json:"incidents,omitempty"` // findings that need attention, without queue IDs
 }

@@ -45,7 +45,8 @@ func (s *Service) AwaitNodes(ctx context.Context, logins []string) []control.Acc
 // awaitLogin returns the state of a login by node. It does not ask the silent peers.
 func (s *Service) awaitLogin(ctx context.Context, login string, silent []string, deadline time.Time) map[string]string {
 	states := map[string]string{}
-	peers := slices.DeleteFunc(s.opts.Network.PeerNames(), func(peer string) bool { return slices.Contains(silent, peer) })
+	isSilent := func(peer string) bool { return slices.Contains(silent, peer) }
+	peers := slices.DeleteFunc(s.opts.Network.PeerNames(), isSilent)
 
 	for due := peers; ; {
 		s.apply()
