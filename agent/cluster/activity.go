@@ -15,6 +15,9 @@ func (c *Cluster) ShareKnownSender(client netip.Addr) { c.replica.ShareKnownSend
 
 // ShareUsers tells the peers that a user has just logged in from a client.
 func (c *Cluster) ShareUsers(client netip.Addr, now time.Time) {
+	if !c.IsMember() {
+		return
+	}
 	if count, ok := c.userCount(client, now); ok {
 		c.replica.ShareUsers(count)
 	}

@@ -81,7 +81,7 @@ func (s *Service) confirm(ctx context.Context, peer, login string) string {
 // Thieves returns the clients that have lost their trust because of the thefts of the logins.
 func (s *Service) Thieves(logins []string) (thieves []netip.Prefix) {
 	for _, login := range logins {
-		thieves = append(thieves, s.records.Get(login).Clear.Thieves...)
+		thieves = append(thieves, new(s.records.Get(login).Clear).Distrusted()...)
 	}
 	slices.SortFunc(thieves, netip.Prefix.Compare)
 	return slices.Compact(thieves)
