@@ -250,7 +250,7 @@ notify: {webhook: %q, smtp: "127.0.0.1:1"}`, remote.URL))
 	api.call(http.StatusNotFound, "POST /v1/cluster/key", `{"do": "use", "id": "00000000"}`)
 	api.call(http.StatusNotFound, "POST /v1/accounts/clear", `{"login": "anna@example.org", "was_him": true}`)
 
-	api.call(http.StatusNotFound, "POST /v1/accounts/lock", `{"login": "anna@example.org"}`)
+	api.call(http.StatusNotFound, "POST /v1/accounts/lock", `{"login": "nobody@example.org"}`)
 	api.ok("POST /v1/accounts/lock", `{"login": "anna@example.org", "force": true}`)
 	api.ok("POST /v1/accounts/clear", `{"login": "anna@example.org", "since": "4d"}`)
 	api.ok("POST /v1/accounts/forget", `{"login": "anna@example.org"}`)
