@@ -18,7 +18,7 @@ type Outcome struct {
 	Err error
 }
 
-// ApplyBatch is like calling Restore for each automatic block and ApplyManual for each other entry, in order. It
+// ApplyBatch is like calling Restore for each automatic block and Apply for each other entry, in order. It
 // appends their outcomes to the given list. It differs in two ways:
 //
 //   - Consecutive blocks are written to the kernel together, so a prefix inside several of them changes only once. The
@@ -31,7 +31,9 @@ func (t *Table) ApplyBatch(outcomes []Outcome, entries []Entry, laterBlocks int,
 	for len(entries) > 0 {
 		blocks := countLeadingBlocks(entries)
 		if blocks == 0 {
-			result, err := t.applyManual(entries[0], now, &b)
+			e := entries[0]
+			e.Local = false
+			result, err := t.apply(e, now, &b)
 			outcomes = append(outcomes, Outcome{result, err})
 			entries = entries[1:]
 			continue

@@ -2,45 +2,36 @@ package block
 
 import (
 	"net/netip"
-	"slices"
 	"time"
 )
 
 // This file tells an operator's commands what their entries do to other entries and rules.
 
-// ApplyManual is like Apply, but the result of an unblock omits the wider blocks and the feeds that an earlier unblock
-// had already cancelled for the prefix.
-func (t *Table) ApplyManual(e Entry, now time.Time) (Result, error) {
-	return t.applyManual(e, now, noBatch)
-}
+// ApplyManual is like Apply.
+func (t *Table) ApplyManual(e Entry, now time.Time) (Result, error) { return t.Apply(e, now) }
 
-func (t *Table) applyManual(e Entry, now time.Time, b *batch) (Result, error) {
-	e.Local = false
-	if e.Kind != Clear || !e.Prefix.IsValid() || !t.mayHaveWiderBlock(e.Prefix) {
-		return t.apply(e, now, b)
+// isNewDecision reports whether the operator's entry e differs from what operators on any node have last decided about
+// its prefix. It returns false for an unblock, which changes something only if it cancels a block.
+func (d *decider) isNewDecision(e *Entry, nowUnix uint32) bool {
+	var latest *record
+	hasAllow := false
+	for id, rec := range d.records.withPrefix(newPrefixKey(e.Prefix)) {
+		isAllow := d.isActiveAllow(rec, nowUnix)
+		isBlock := rec.kind == Block && !rec.isAutomatic() && d.isActiveBlock(id, nowUnix)
+		if (isAllow || isBlock) && (latest == nil || rec.overrides(latest)) {
+			latest = rec
+		}
+		hasAllow = hasAllow || isAllow
 	}
 
-	before := t.CoveringBlocks(e.Prefix, now)
-	result, err := t.apply(e, now, b)
-
-	listed := len(result.Cancelled)
-	result.Cancelled = slices.DeleteFunc(result.Cancelled, func(cancelled Entry) bool {
-		isSame := func(old Entry) bool { return old.Prefix == cancelled.Prefix && old.Stamp == cancelled.Stamp }
-		return cancelled.Prefix.Bits() <= e.Prefix.Bits() && !slices.ContainsFunc(before, isSame)
-	})
-	result.CancelledTotal -= listed - len(result.Cancelled)
-	return result, err
-}
-
-// mayHaveWiderBlock reports whether a feed or a wider entry covers p.
-func (t *Table) mayHaveWiderBlock(p netip.Prefix) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-
-	k := newPrefixKey(p)
-	covering := t.records.allCoveringRecords(k) // widest first
-	hasWiderEntry := len(covering) > 0 && t.records.at(covering[0]).bits < k.bits
-	return hasWiderEntry || t.decider.feeds.covers(k)
+	switch e.Kind {
+	case Clear:
+		return false
+	case Disallow:
+		return hasAllow
+	}
+	added := newRecord(e)
+	return latest == nil || latest.kind != added.kind || latest.scope != added.scope || latest.until != added.until
 }
 
 // EffectsOf returns what a stored unblock or allowlist entry of any node does on this one, in the form in which Apply

@@ -4,6 +4,7 @@ package block
 type queryFilter struct {
 	Query
 	origins *originRegistry
+	decider *decider
 	nowUnix uint32 // time of the query in Unix seconds
 
 	kinds  [Disallow + 1]bool // whether the query selects each Kind
@@ -12,7 +13,7 @@ type queryFilter struct {
 }
 
 func (t *Table) newFilter(q Query, nowUnix uint32) *queryFilter {
-	f := &queryFilter{Query: q, origins: &t.origins, nowUnix: nowUnix, since: floorUnix32(q.Since)}
+	f := &queryFilter{Query: q, origins: &t.origins, decider: &t.decider, nowUnix: nowUnix, since: floorUnix32(q.Since)}
 
 	f.kinds[Block] = len(q.Kinds) == 0 // the default
 	for _, kind := range q.Kinds {
@@ -38,6 +39,8 @@ func (f *queryFilter) matches(rec *record) bool {
 	case f.within != nil && !f.within.overlaps(rec.key()):
 		return false
 	case f.Origin != "" && f.origins.originOf(rec).name != f.Origin:
+		return false
+	case f.Exceptions && !f.decider.isOpenException(rec, f.nowUnix):
 		return false
 	case f.All, f.Ignored && f.origins.isIgnored(rec):
 		return true

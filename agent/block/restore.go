@@ -66,7 +66,7 @@ func (t *Table) restoreLocked(e Entry, now time.Time, b *batch) (Result, error) 
 	}
 	id := t.store.put(&rec, &e)
 
-	result := Result{Entry: t.records.entry(id)}
+	result := Result{Entry: t.records.entry(id), Changed: true}
 	if err := t.saveAndEnforceLocked(id, nowUnix, b); err != nil {
 		result.Unenforced = err.Error()
 	}

@@ -31,6 +31,7 @@ const partnerServer = "198.18.0.1"
 func newClusterWithPartner(t *testing.T) *agenttest.Cluster {
 	dns, resolver, _ := resolvetest.Serve(t)
 	dns.Set("partner.test.", "TXT", `"v=spf1 ip4:`+partnerServer+` -all"`)
+	dns.Set("provider.test.", "TXT", `"v=spf1 ip4:198.18.4.0/24 -all"`)
 	dns.Set("mx.partner.test.", "A", partnerServer)
 	dns.Set(resolvetest.ReverseName(t, partnerServer), "PTR", "mx.partner.test.")
 

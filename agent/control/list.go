@@ -134,6 +134,7 @@ func (s *listStream) collect() List {
 func parseListQuery(params url.Values) (query block.Query, err error) {
 	// These parameters select the entries.
 	query.All = params.Get("all") == "1"
+	query.Exceptions = params.Get("exceptions") == "1"
 	query.Origin = params.Get("origin")
 	if text := params.Get("within"); text != "" {
 		query.Within, err = parsePrefix(text)

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
@@ -86,6 +87,44 @@ func TestAllowListShowsNamesWithoutAgent(t *testing.T) {
 	for _, want := range []string{"domain:partner.example", "ann", host.Table.Origin(), "ticket 7"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("allow list printed:\n%s\nwant %q in it", got, want)
+		}
+	}
+}
+
+func TestSPFEntryShowsItsIPv4Addresses(t *testing.T) {
+	entry := control.Sender{Rule: "spf:partner.example", Ranges: 4}
+	for _, p := range []string{"198.18.0.0/16", "198.18.1.0/24", "198.19.0.7/32", "2001:db8::/32"} {
+		entry.Prefixes = append(entry.Prefixes, netip.MustParsePrefix(p))
+	}
+
+	const want = "4 ranges resolved, with 65537 IPv4 addresses"
+	if got := formatNameAllowState(&entry); got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestAllowListOmitsOnlyEntriesThatCannotApply(t *testing.T) {
+	agent := newFakeAgent()
+	add := func(node, prefix string, seq uint64, age time.Duration, until time.Time) {
+		t.Helper()
+		entry := block.Entry{
+			Prefix: netip.MustParsePrefix(prefix), Kind: block.Allow, Cause: block.Manual, Until: until,
+			Origin: node, Epoch: 1, Seq: seq, Stamp: block.StampAt(fixedNow.Add(-age)), Since: fixedNow.Add(-age),
+		}
+		if _, err := agent.table.Merge(entry, fixedNow); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var forever time.Time
+	add("mx2", "198.18.1.0/24", 1, 4*time.Hour, forever)
+	add("mx3", "198.18.1.0/24", 1, 3*time.Hour, forever)
+	add("mx2", "198.18.2.0/24", 2, 2*time.Hour, forever) // applies again when the next one ends
+	add("mx3", "198.18.2.0/24", 2, time.Hour, fixedNow.Add(50*365*24*time.Hour))
+
+	output := runCommandLine(t, serveAgent(t, agent), "allow list").stdout
+	for prefix, want := range map[string]int{"198.18.1.0/24": 1, "198.18.2.0/24": 2} {
+		if got := strings.Count(output, prefix); got != want {
+			t.Errorf("%s has %d rows, want %d:\n%s", prefix, got, want, output)
 		}
 	}
 }
