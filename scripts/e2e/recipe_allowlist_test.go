@@ -60,7 +60,8 @@ func TestSharedAllowlistRecipe(t *testing.T) {
 	m.installTarball() // an upgrade replaces the running program
 
 	m.enableAllowlistTimer()
-	settings := manualExample(t, "recipes", "smtpd_recipient_restrictions")
+	settings := manualExample(t, "recipes", "smtpd_recipient_restrictions") +
+		manualExample(t, "recipes", "postscreen_access_list")
 	m.run("sh", "-ec", `printf %s "$1" >>/etc/postfix/main.cf; postfix reload`, "sh", settings)
 
 	const (
@@ -68,7 +69,7 @@ func TestSharedAllowlistRecipe(t *testing.T) {
 		accepted = "250 2.1.5 "
 		listed   = "blocked using zen.spamhaus.org"
 		script   = "/usr/local/share/mxshield/hooks/postfix-allowlist"
-		table    = "/etc/postfix/mxshield-allow.cidr"
+		table    = "/etc/postfix/mxshield-allow-all.cidr"
 	)
 	expectExempt := func(clients ...netip.Addr) {
 		t.Helper()
@@ -88,8 +89,10 @@ func TestSharedAllowlistRecipe(t *testing.T) {
 	m.run(script)
 	expectExempt(partner, partner6, configured)
 	m.awaitRecipientReply(other, local, listed)
-	if got := m.run("cat", table); strings.Count(got, "permit") != 3 {
-		t.Errorf("the table is %q, want three entries", got)
+	for _, path := range []string{table, "/etc/postfix/mxshield-allow.cidr"} {
+		if got := m.run("cat", path); strings.Count(got, "permit") != 3 {
+			t.Errorf("%s has %q, want three entries", path, got)
+		}
 	}
 
 	// The table also applies to postscreen, whose reply code differs from that of smtpd.
@@ -119,14 +122,15 @@ func TestSharedAllowlistRecipe(t *testing.T) {
 		t.Errorf("the table was modified at %s, want %s", got, modified)
 	}
 
-	// The uninstaller keeps only the config, the state, the users and the table that main.cf names.
+	// The uninstaller keeps only the config, the state, the users and the tables.
 	m.run("systemctl", "start", "mxshield-agent")
 	m.run("/root/tarball/install.sh", "--uninstall")
 	m.expectFailure("is not installed", "/root/tarball/install.sh", "--uninstall")
 	if active := m.run("systemctl", "list-units", "--no-legend", "--state=active", "mxshield*"); active != "" {
 		t.Errorf("these units are still active:\n%s", active)
 	}
-	m.run("sh", "-ec", strings.ReplaceAll(manualExample(t, "install", "sudo rm -r"), "sudo ", "")+"rm "+table)
+	m.run("sh", "-ec", strings.ReplaceAll(manualExample(t, "install", "sudo rm -r"), "sudo ", ""))
+	m.run("rm", table, "/etc/postfix/mxshield-allow.cidr", "/etc/postfix/mxshield-allow.names")
 	m.expectNoLeftovers()
 }
 
