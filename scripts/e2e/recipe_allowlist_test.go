@@ -42,8 +42,8 @@ func (m *systemdMachine) installTarball() {
 	m.run("sh", "-ec", unpack+strings.ReplaceAll(steps, "sudo ", ""))
 }
 
-// TestSharedAllowlistRecipe follows the recipe on Debian with the tarball, which it uninstalls at the end. A DNSBL lists
-// all clients.
+// TestSharedAllowlistRecipe follows the recipe on Debian with the tarball, which it uninstalls at the end. A DNSBL
+// lists all clients.
 func TestSharedAllowlistRecipe(t *testing.T) {
 	m := bootDebian(t, lab.KindDebian12, nil)
 	m.serveDNSBLs(func(string, netip.Addr) string { return "127.0.0.4" })
