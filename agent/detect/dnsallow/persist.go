@@ -118,7 +118,7 @@ func sanitizeRanges(list []netip.Prefix) []netip.Prefix {
 	}
 
 	set, _ := b.IPSet() // fails only for an invalid prefix
-	list = set.Prefixes()
+	list = usableRanges(set)
 	if hasTooManyAddresses(list...) || len(list) > maxRanges {
 		return nil
 	}

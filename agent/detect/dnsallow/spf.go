@@ -103,7 +103,7 @@ func (e *expander) expand(domain string) (Expansion, error) {
 
 	out := e.result
 	out.IsStrict = e.isStrict[resolve.NormalizeName(domain)]
-	out.Ranges = set.Prefixes()
+	out.Ranges = usableRanges(set)
 	if len(out.Ranges) > maxRanges {
 		return out, fmt.Errorf("the SPF record of %q has too many ranges (%d, the limit is %d)",
 			domain, len(out.Ranges), maxRanges)
@@ -113,6 +113,19 @@ func (e *expander) expand(domain string) (Expansion, error) {
 			"(%.0f IPv4 addresses and %.0f IPv6 /64 networks)", domain, v4, v6)
 	}
 	return out, nil
+}
+
+// reservedIPv6 has no mail servers of its own. It contains the IPv4-mapped addresses and those of NAT64, so one range in
+// it could stand for all of IPv4.
+var reservedIPv6 = netip.MustParsePrefix("::/8")
+
+// usableRanges returns the ranges of set that are outside reservedIPv6.
+func usableRanges(set *netipx.IPSet) []netip.Prefix {
+	var b netipx.IPSetBuilder
+	b.AddSet(set)
+	b.RemovePrefix(reservedIPv6)
+	usable, _ := b.IPSet() // fails only for an invalid prefix
+	return usable.Prefixes()
 }
 
 // failUnlessPartial returns err, the reason why a term could not be resolved. If a partial result is allowed, it lists

@@ -497,3 +497,17 @@ func FuzzRecord(f *testing.F) {
 		}
 	})
 }
+
+func TestIPv6RangeCannotStandForIPv4(t *testing.T) {
+	for _, terms := range []string{"-ip6:::fffe:0:0/96 ip6:::/32", "ip6:::/64", "ip6:64:ff9b::/96"} {
+		zone := newZone(t, `a.test. 300 TXT "v=spf1 `+terms+` ip6:2001:db8::/48 -all"`)
+		got, err := Expand(t.Context(), zone, "a.test")
+		if want := "[2001:db8::/48]"; err != nil || fmt.Sprint(got.Ranges) != want {
+			t.Errorf("%s: got %v, %v, want %s", terms, got.Ranges, err, want)
+		}
+	}
+
+	if saved := sanitizeRanges([]netip.Prefix{netip.MustParsePrefix("64:ff9b::/96")}); len(saved) > 0 {
+		t.Errorf("the saved range %v was restored, want it to be dropped", saved)
+	}
+}
