@@ -185,6 +185,25 @@ metrics: 127.0.0.1:19725
 	agent.awaitWarning("dry_run", "systemctl reload")
 }
 
+// A reload opens no logs. So an agent that has started without a usable config stays CRITICAL, even in a dry run and
+// after it has constructed its components again.
+func TestFrozenAgentStaysCriticalAfterReload(t *testing.T) {
+	t.Setenv("STATE_DIRECTORY", t.TempDir())
+	t.Setenv("MXSHIELD_CONTAINER", "mxshield")
+	agent := startReloadableAgent(t, "dry_run: true\nno_such_key: 1\n")
+	isCritical := func(s *control.Status) bool {
+		health, _ := s.Health()
+		return s.Frozen && health == control.HealthCritical
+	}
+	agent.await("the agent is CRITICAL", isCritical)
+
+	agent.reload("dry_run: true\nlimits: {syn_per_source: 5}\n")
+	agenttest.Eventually(t, "the agent has restarted", func() bool {
+		return strings.Count(agent.log.String(), `msg="agent started"`) == 2
+	})
+	agent.await("the agent is still CRITICAL", isCritical)
+}
+
 func TestReloadChangesOnlyReloadableKeys(t *testing.T) {
 	t.Parallel()
 	running := config.Default()
