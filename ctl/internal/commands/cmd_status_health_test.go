@@ -41,3 +41,11 @@ func TestHealthCheckReportsHungAgentBeforeNRPETimeout(t *testing.T) {
 	got := runCtl(t, "--socket", serveAgent(t, newFakeAgent()), "--timeout", "1m", "status", "--check")
 	wantContains(t, "output with --timeout 1m", got.stdout, "blocks=")
 }
+
+func TestPerformanceDataCountsClientWithTwoBlocksOnce(t *testing.T) {
+	socket := serveAgent(t, newFakeAgent())
+	runCtl(t, "--socket", socket, "block", "198.18.0.1", "--for", "1h") // already has an automatic block
+
+	got := runCtl(t, "--socket", socket, "status", "--check")
+	wantContains(t, "status --check", got.stdout, ", 3 blocks", "| blocks=3 ")
+}
