@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/lib/jails"
 	"github.com/mxshield/mxshield/agent/logs/oldlogs"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
@@ -58,7 +59,7 @@ func wantConsistentIndex(t *testing.T, index *banIndex) {
 			t.Errorf("the index has the host %s without a ban", addr)
 		}
 		for _, b := range host.bans {
-			if !IsMailJail(b.jail) {
+			if !jails.HasMailName(b.jail) {
 				t.Errorf("jail %q is included, want only mail jails", b.jail)
 			}
 		}
@@ -81,21 +82,6 @@ func wantNoForgedBan(t *testing.T, text string) {
 	isUnchanged := begins && jail == "postfix" && addr == netip.MustParseAddr("192.0.2.1")
 	if !ok || !isUnchanged {
 		t.Errorf("%q changes a ban to one of %s by %q", text, addr, jail)
-	}
-}
-
-func TestIsMailJail(t *testing.T) {
-	for jail, want := range map[string]bool{
-		"postfix-sasl":    true,
-		"pregreet":        true,
-		"Postscreen":      true,
-		"submission":      true,
-		"sshd":            false,
-		"nginx-http-auth": false,
-	} {
-		if got := IsMailJail(jail); got != want {
-			t.Errorf("IsMailJail(%q) = %v, want %v", jail, got, want)
-		}
 	}
 }
 

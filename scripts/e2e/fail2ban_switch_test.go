@@ -91,7 +91,8 @@ func TestSwitchFromFail2ban(t *testing.T) {
 
 	// Import the bans.
 	out := run(manualExample(t, "quickstart", "sudo mxshieldctl fail2ban import"))
-	expectContains(t, "the import's output", out, "skipped 1 entry containing a known client: "+user.String())
+	expectContains(t, "the import's output", out, "mail jails: dovecot postfix-sasl\n",
+		"skipped 1 entry containing a known client: "+user.String())
 	for addr, want := range map[string]block.Rule{
 		guesser.String(): block.RuleManualBlock,
 		"2001:db8:5::8":  block.RuleManualBlock,

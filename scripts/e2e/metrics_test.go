@@ -247,9 +247,10 @@ func TestIdleHostFiresNoPrometheusAlerts(t *testing.T) {
 }
 
 // runAgentCheck runs mxshield-agent check and returns its output and exit code.
-func (r *rig) runAgentCheck() (string, int) {
+func (r *rig) runAgentCheck(flags ...string) (string, int) {
 	config := filepath.Join(r.dir, "conf.yaml")
 	cmd := r.host.Command(filepath.Join(binDir, "mxshield-agent"), "--config", config, "check")
+	cmd.Args = append(cmd.Args, flags...)
 	cmd.Env = r.env
 	out, err := cmd.CombinedOutput()
 	var exit *exec.ExitError

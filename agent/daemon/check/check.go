@@ -1,7 +1,7 @@
 // Package check implements `mxshield-agent check`. It prints what the agent would do with a config, and what is wrong
 // with it. It changes nothing.
 //
-// The output has sections with a heading on the left. The same lines are collected in a Report for `-o json`:
+// The output has sections with a heading on the left. A Report for `-o json` has these lines and further details:
 //
 //	config         /etc/mxshield/mxshield.yaml
 //	interface      eth0: native XDP, falling back to tcx

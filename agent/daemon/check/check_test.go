@@ -1,10 +1,12 @@
 package check
 
 import (
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/config"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/bpf"
@@ -35,48 +37,6 @@ func TestDescribePlanListsAttachModes(t *testing.T) {
 	} {
 		if got := describePlan(tt.plan); got != tt.want {
 			t.Errorf("describePlan(%+v) = %q, want %q", tt.plan, got, tt.want)
-		}
-	}
-}
-
-func TestMailJailsParsesFail2banStatus(t *testing.T) {
-	const status = "Status\n|- Number of jail:\t10\n`- Jail list:\tdovecot, openwebmail, postfix-sasl, postfixadmin, " +
-		"recidive, snappymail-log, squirrelmail, sshd, sshd-recidive, zimbra-webmail\n"
-	want := []string{"dovecot", "postfix-sasl"}
-	client := func(...string) string { return status } // it names no ports
-	if got := mailJails(client, nil); !slices.Equal(got, want) {
-		t.Errorf("mailJails = %q, want %q", got, want)
-	}
-}
-
-func TestPortsOfJailOutweighItsName(t *testing.T) {
-	for _, tt := range []struct {
-		jail, ports string
-		want        bool
-	}{
-		{"mail-ui", "http, https", false},
-		{"wordpress-spam", "80,443", false},
-		{"relay", "smtp,465,submission,imap,imaps,pop3,pop3s", true},
-		{"relay", "2525", true},
-		{"dovecot", "80,443,25,993", true},
-		{"roundcube", "80,443,25,993", false},
-		{"postfix", "0:65535", true},
-		{"recidive", "0:65535", false},
-	} {
-		// These are the answers of fail2ban 1.0.2. The first action has no port.
-		answers := map[string]string{
-			"status":           "Status\n|- Number of jail:\t1\n`- Jail list:\tJAIL\n",
-			"get JAIL actions": "The jail JAIL has the following actions:\nsendmail-whois, iptables-multiport\n",
-
-			"get JAIL action iptables-multiport port": tt.ports + "\n",
-		}
-		client := func(args ...string) string {
-			query := strings.Replace(strings.Join(args, " "), tt.jail, "JAIL", 1)
-			return strings.ReplaceAll(answers[query], "JAIL", tt.jail)
-		}
-
-		if got := len(mailJails(client, []uint16{2525})) > 0; got != tt.want {
-			t.Errorf("%s with the ports %s is a mail jail: %t, want %t", tt.jail, tt.ports, got, tt.want)
 		}
 	}
 }
@@ -132,6 +92,22 @@ func TestWideIPv6PrefixCausesWarningInCluster(t *testing.T) {
 		if got := strings.Contains(strings.Join(c.report.Warnings, " "), "block.ipv6_prefix"); got != tt.want {
 			t.Errorf("/%d with the cluster %v: warned = %t, want %t", tt.bits, tt.cluster, got, tt.want)
 		}
+	}
+}
+
+func TestOnlyReportHasBuiltInRanges(t *testing.T) {
+	var out strings.Builder
+	c := checker{cfg: config.Default(), out: &out}
+	configured := block.Never{Prefix: netip.MustParsePrefix("10.0.0.0/8"), Rule: "in the config", Config: true}
+	rules := append(block.BuiltinNever(c.cfg.Block.IncludePrivate), configured)
+	c.printAllowlist(rules)
+
+	text := out.String()
+	if strings.Count(text, "\n") != 2 || !strings.Contains(text, configured.Rule) {
+		t.Errorf("the text is %q, want only a heading and the entry of the config", text)
+	}
+	if got, want := len(c.report.Sections[0].Lines), 1+len(rules); got != want {
+		t.Errorf("the report has %d lines, want %d", got, want)
 	}
 }
 

@@ -19,7 +19,7 @@ type Report struct {
 	Warnings []string          `json:"warnings"`
 	Settings *control.Settings `json:"settings,omitempty"` // absent if the config cannot be read
 	Ports    *control.Ports    `json:"ports,omitempty"`
-	Sections []Section         `json:"sections"` // the lines of the text output, but with the points of all rules
+	Sections []Section         `json:"sections"` // the lines of the text output, and the details that it omits
 }
 
 // A Section is one heading of the text output with its lines.
