@@ -104,6 +104,30 @@ func TestMakeInstallSetsConfigPermissions(t *testing.T) {
 	}
 }
 
+// TestMakeUninstallDisablesActionInUse checks that the action stays while a jail uses it, and that make install enables
+// it again.
+func TestMakeUninstallDisablesActionInUse(t *testing.T) {
+	testenv.Require(t, testenv.Kernel, testenv.Program("make"))
+	root := t.TempDir()
+	installAction := func() { // the step of make install, which would also have to build the programs
+		const script = `. ../package/common.sh && install_action "$0" ../package/fail2ban/mxshield.conf`
+		mustSucceed(t, exec.Command("sh", "-ec", script, root).Run())
+	}
+
+	installAction()
+	jails := filepath.Join(root, "etc/fail2ban/jail.local")
+	mustSucceed(t, os.WriteFile(jails, []byte("[sshd]\naction = nftables\n  mxshield\n"), 0o644))
+
+	expectContains(t, "make uninstall", makeWithDestDir(t, "uninstall", root), jails)
+	expectContains(t, "the action", readFile(t, root+installedAction), "[Definition]")
+	expectContains(t, "the override", readFile(t, root+actionOverride), "actionban =\n")
+
+	installAction()
+	if _, err := os.Stat(root + actionOverride); err == nil {
+		t.Error("the action is still disabled after the installation")
+	}
+}
+
 // TestTarballInstallsLikeMake compares the files of the tarball's installer with those of make install. The installer
 // runs with a restrictive umask, from a directory whose name has a space.
 func TestTarballInstallsLikeMake(t *testing.T) {

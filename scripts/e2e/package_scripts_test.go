@@ -16,6 +16,7 @@ import (
 const (
 	installedConfig = "/etc/mxshield/mxshield.yaml"
 	installedAction = "/etc/fail2ban/action.d/mxshield.conf"
+	actionOverride  = "/etc/fail2ban/action.d/mxshield.d/uninstalled.local"
 	localFiles      = "/usr/local/sbin/mxshield-agent /usr/local/lib/systemd/system/mxshield-agent.service"
 )
 
@@ -43,7 +44,22 @@ const (
 	withOldAction = withNewAction + "(. ../package/common.sh; install_action '' ../package/fail2ban/mxshield.conf)\n"
 	// In addition, the operator has changed its timeout to 60s.
 	withEditedAction = withOldAction + "sed -i s/10s/60s/ " + installedAction + "\n"
+	// In addition to withOldAction, a jail uses the action.
+	withJail = "printf '[sshd]\\nbanaction = mxshield\\n' >/etc/fail2ban/jail.local\n"
+	// The action has been disabled, and fail2ban is running. Its client appends its arguments to /run/fail2ban-client.
+	withDisabledAction = withOldAction + withJail + `(. ../package/common.sh; remove_action '')
+		printf '#!/bin/sh\necho "$*" >>/run/fail2ban-client\n' >"$0/fail2ban-client"
+		chmod +x "$0/fail2ban-client"
+		`
+
+	// The agent rejects its config.
+	withInvalidConfig = `printf '#!/bin/sh\n[ "$*" != "check --config-only" ] || { echo bad key; exit 2; }\n' \
+		>"$0/mxshield-agent"
+		`
 )
+
+// actionIsDisabled is a check that the action's file is kept, and that its ban command is overridden.
+const actionIsDisabled = "[ -e " + installedAction + " ]; grep -qx 'actionban =' " + actionOverride + "\n"
 
 // withStatus returns the commands for a system with systemd, whose agent reports one JSON field as its status.
 func withStatus(field string) string {
@@ -52,14 +68,17 @@ func withStatus(field string) string {
 		printf '#!/bin/sh\ncat /run/status\n' >"$0/mxshieldctl"`
 }
 
-// maintainerScriptTests run with stubs of mxshieldctl and semodule. Each stub writes its arguments to a file of its
-// name in /run, and fails if /run/busy exists.
-var maintainerScriptTests = []struct {
+// A maintainerScriptTest runs one maintainer script on a prepared system.
+type maintainerScriptTest struct {
 	name   string
 	before string // shell commands that prepare the system
 	call   string // the script and its argument
 	after  string // shell commands that must succeed afterwards
-}{
+}
+
+// maintainerScriptTests run with stubs of mxshieldctl and semodule. Each stub writes its arguments to a file of its
+// name in /run, and fails if /run/busy exists.
+var maintainerScriptTests = []maintainerScriptTest{
 	{
 		name:   "over make install without systemd",
 		before: withSourceInstall,
@@ -98,6 +117,31 @@ var maintainerScriptTests = []struct {
 		before: withStatus(`"off": {}`),
 		call:   "postinstall configure >/run/output",
 		after:  "grep -qF 'filtering is off' /run/output",
+	},
+	{
+		name:   "a dry run without a usable config",
+		before: withStatus(`"dry_run": true, "frozen": true`),
+		call:   "postinstall configure >/run/output",
+		after:  "grep -qF 'detects no attacks' /run/output",
+	},
+
+	// The check of the config.
+	{
+		name:   "an invalid config without systemd",
+		before: withInvalidConfig,
+		call:   "postinstall configure 0.14.0-1 >/run/output 2>&1",
+		after:  "grep -q 'bad key' /run/output; grep -q 'THE CONFIG IS INVALID' /run/output",
+	},
+	{
+		name:   "an invalid config with systemd",
+		before: withInvalidConfig + "mkdir -p /run/systemd/system",
+		call:   "postinstall 2 >/run/output 2>&1",
+		after:  "grep -q 'bad key' /run/output; grep -q 'THE CONFIG IS INVALID' /run/output",
+	},
+	{
+		name:  "a valid config",
+		call:  "postinstall configure 0.14.0-1 >/run/output 2>&1",
+		after: "! grep INVALID /run/output",
 	},
 
 	// The fail2ban action.
@@ -142,6 +186,75 @@ var maintainerScriptTests = []struct {
 		before: withEditedAction,
 		call:   "postremove purge",
 		after:  "[ ! -e /etc/fail2ban ]",
+	},
+
+	// A fail2ban action that is still in use.
+	{
+		name:   "remove disables an action in use",
+		before: withOldAction + withJail,
+		call:   "postremove remove",
+		after:  actionIsDisabled,
+	},
+	{
+		name:   "rpm disables an action in use",
+		before: withOldAction + withJail,
+		call:   "postremove 0",
+		after:  actionIsDisabled,
+	},
+	{
+		name:   "purge disables a modified action in use",
+		before: withEditedAction + withJail,
+		call:   "postremove purge",
+		after:  actionIsDisabled,
+	},
+	{
+		name:   "purge does not disable a custom action",
+		before: withCustomAction + withJail,
+		call:   "postremove purge",
+		after:  "grep -qx mine " + installedAction + "; [ ! -e " + actionOverride + " ]",
+	},
+	{
+		name:   "an upgrade by dpkg does not disable the action",
+		before: withOldAction + withJail,
+		call:   "postremove upgrade",
+		after:  "[ -e " + installedAction + " ]; [ ! -e " + actionOverride + " ]",
+	},
+	{
+		name:   "an upgrade by rpm does not disable the action",
+		before: withOldAction + withJail,
+		call:   "postremove 1",
+		after:  "[ -e " + installedAction + " ]; [ ! -e " + actionOverride + " ]",
+	},
+	{
+		name:   "remove leaves the action to make install",
+		before: withSourceInstall + withOldAction + withJail,
+		call:   "postremove remove",
+		after:  "[ -e " + installedAction + " ]; [ ! -e " + actionOverride + " ]",
+	},
+	{
+		name:   "a comment is no use of the action",
+		before: withOldAction + "printf '# mxshield\\n  ; mxshield\\n' >/etc/fail2ban/jail.local",
+		call:   "postremove remove",
+		after:  "[ ! -e /etc/fail2ban/action.d ]",
+	},
+	{
+		name:   "purge deletes a disabled action that is no longer used",
+		before: withDisabledAction + "rm /etc/fail2ban/jail.local",
+		call:   "postremove purge",
+		after:  "[ ! -e /etc/fail2ban ]",
+	},
+	{
+		name:   "a reinstallation enables a modified action",
+		before: withDisabledAction + "sed -i s/10s/60s/ " + installedAction,
+		call:   "postinstall configure",
+		after:  "[ ! -e " + actionOverride + " ]; grep -qx reload /run/fail2ban-client",
+	},
+	{
+		name: "remove names the files that rely on mxshield",
+		before: withOldAction + withJail +
+			"mkdir /etc/fail2ban/jail.d; echo 'enabled = false' >/etc/fail2ban/jail.d/mxshield.local",
+		call:  "preremove remove 2>/run/output",
+		after: "grep -F /jail.local /run/output; grep -F /jail.d/mxshield.local /run/output",
 	},
 
 	// SELinux. The argument from rpm is the number of versions that will be installed afterwards.
@@ -222,17 +335,41 @@ set -x
 func TestMaintainerScriptsHandleUnusualSystems(t *testing.T) {
 	testenv.Require(t, testenv.Kernel)
 	for _, tt := range maintainerScriptTests {
-		t.Run(tt.name, func(t *testing.T) {
-			script, arg, _ := strings.Cut(tt.call, " ")
-			dir := writeScriptAndStubs(t, script)
+		t.Run(tt.name, tt.run)
+	}
+}
 
-			commands := fmt.Sprintf(maintainerScriptFrame, tt.before, arg, tt.after)
-			cmd := exec.Command("unshare", "--mount", "sh", "-ec", commands, dir)
-			cmd.Env = []string{"PATH=" + dir + ":/usr/sbin:/usr/bin:/sbin:/bin"}
-			if out, err := cmd.CombinedOutput(); err != nil {
-				t.Errorf("%s, or a check after it, failed: %v\n%s", tt.call, err, out)
-			}
-		})
+func (tt maintainerScriptTest) run(t *testing.T) {
+	script, arg, _ := strings.Cut(tt.call, " ")
+	dir := writeScriptAndStubs(t, script)
+
+	commands := fmt.Sprintf(maintainerScriptFrame, tt.before, arg, tt.after)
+	cmd := exec.Command("unshare", "--mount", "sh", "-ec", commands, dir)
+	cmd.Env = []string{"PATH=" + dir + ":/usr/sbin:/usr/bin:/sbin:/bin"}
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Errorf("%s, or a check after it, failed: %v\n%s", tt.call, err, out)
+	}
+}
+
+// TestPurgeFindsEachUseOfAction checks each way in which fail2ban's config can name the action.
+func TestPurgeFindsEachUseOfAction(t *testing.T) {
+	testenv.Require(t, testenv.Kernel)
+	for _, tt := range []struct{ name, file, text string }{
+		{"action", "jail.local", "[sshd]\naction = mxshield"},
+		{"default", "jail.conf", "[DEFAULT]\nbanaction_allports=mxshield"},
+		{"continuation line", "jail.d/ssh.conf", "[sshd]\naction = %(action_)s\n\tmxshield"},
+		{"after a quoted hash sign", "jail.d/ssh.local", `action = chat[room="#ops"] mxshield[port=25]`},
+		{"another action", "action.d/both.conf", "[INCLUDES]\nbefore = mxshield.conf"},
+		{"local settings", "action.d/mxshield.local", "[Init]\nmxshieldctl = mxshieldctl --timeout 1m"},
+	} {
+		// The file is a symbolic link, as some configuration management creates them.
+		const format = "mkdir /etc/fail2ban/jail.d; echo '%s' >/run/file; ln -s /run/file /etc/fail2ban/%s"
+		test := maintainerScriptTest{
+			before: withOldAction + fmt.Sprintf(format, tt.text, tt.file),
+			call:   "postremove purge",
+			after:  actionIsDisabled,
+		}
+		t.Run(tt.name, test.run)
 	}
 }
 

@@ -22,6 +22,9 @@ const (
 
 	// This one also has nginx and Apache, neither of which is started.
 	KindDebian12Web Kind = "debian12+web"
+
+	// This one also has fail2ban and nft. fail2ban is not started.
+	KindDebian12Fail2ban Kind = "debian12+fail2ban"
 )
 
 // debianPackages lists the packages of a complete Debian installation. apt expands the pattern ?essential. rpm is
@@ -31,6 +34,8 @@ var debianPackages = []string{"postfix", "?essential", "apt", "passwd", "iproute
 var debianRsyslogPackages = []string{"postfix", "?essential", "passwd", "iproute2", "systemd", "rsyslog"}
 
 var debianWebPackages = slices.Concat(debianPackages, []string{"nginx", "apache2"})
+
+var debianFail2banPackages = slices.Concat(debianPackages, []string{"fail2ban", "nftables", "netbase"})
 
 func (k Kind) isFullInstall() bool { return slices.Contains(rootPackages[k], "?essential") }
 

@@ -83,6 +83,8 @@ var suiteByKind = map[Kind]string{
 	KindDebian12Web:     "bookworm",
 	KindEximDovecot:     "bookworm",
 
+	KindDebian12Fail2ban: "bookworm",
+
 	KindLinux510:      "bullseye",
 	KindLinux61:       "bookworm",
 	KindLinux612:      "trixie",
@@ -140,6 +142,8 @@ var rootPackages = map[Kind][]string{
 	KindDebian12Rsyslog: debianRsyslogPackages,
 	KindDebian13Rsyslog: debianRsyslogPackages,
 	KindDebian12Web:     debianWebPackages,
+
+	KindDebian12Fail2ban: debianFail2banPackages,
 
 	KindLinux612ARM64: {linuxMetapackagePrefix + "arm64", "busybox-static"},
 }

@@ -3,8 +3,10 @@
 
 case $1 in
 remove | 0)
-	remove_action ''
-	[ -e /usr/local/sbin/mxshield-agent ] || remove_selinux_module
+	if [ ! -e /usr/local/sbin/mxshield-agent ]; then # otherwise `make install` has replaced the package
+		remove_action ''
+		remove_selinux_module
+	fi
 	[ ! -d /run/systemd/system ] || systemctl daemon-reload || true
 	;;
 purge)
