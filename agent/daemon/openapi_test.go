@@ -227,6 +227,7 @@ notify: {webhook: %q, smtp: "127.0.0.1:1"}`, remote.URL))
 		"why?prefix=198.18.7.1", "lookup?address=198.18.1.9", "writers?prefix=198.18.0.0/16", "summary", "top?newest=5",
 		"history", "watch?wait=0&program=test", "feeds", "peers", "cluster/keys", "accounts",
 		"accounts?login=anna@example.org", "reputation", "reputation?address=198.18.9.25", "policy",
+		"audit?all=1&limit=2&since=2020-01-01T00:00:00Z",
 	} {
 		api.ok("GET /v1/"+query, "")
 	}
@@ -273,7 +274,7 @@ func TestEmptyAgentMatchesOpenAPIFile(t *testing.T) {
 	for _, query := range []string{
 		"status", "list", "groups?by=net", "why?prefix=198.18.1.9", "why?prefix=198.18.1.0/24",
 		"lookup?address=198.18.1.9", "writers?prefix=198.18.0.0/16", "summary", "top?newest=5", "history",
-		"watch?wait=0", "feeds", "peers", "accounts", "policy",
+		"watch?wait=0", "feeds", "peers", "accounts", "policy", "audit",
 	} {
 		api.ok("GET /v1/"+query, "")
 	}

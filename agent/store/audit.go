@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"net/netip"
-	"strings"
 	"time"
 
 	bolt "go.etcd.io/bbolt"
@@ -12,8 +11,10 @@ import (
 
 // The audit trail records who blocked, unblocked or allowed which addresses, and when.
 //
-// It has two buckets, so that a flood of automatic blocks cannot evict the records of manual changes. Both share one
-// sequence counter, so History can merge them in order even if the clock has changed.
+// It has three buckets: for this node's manual changes, for the peers' manual changes, and for automatic actions. Thus
+// neither a flood of automatic blocks nor a peer can evict the records of this node's operators. The buckets share one
+// sequence counter, so History can merge them in order even if the clock has changed. Older files have records in other
+// buckets than auditBucketIndex selects, so a query must search all of them.
 //
 // A record's key contains its IP prefix, so a search by address only scans the keys (200,000 take a few milliseconds).
 // That avoids an index, which would cost another random write per block. The key layout is:
@@ -27,23 +28,26 @@ const (
 	mappedIPv4Bits = 96 // length of the prefix ::ffff:0:0/96, under which IPv4 addresses are stored
 )
 
-// maxAuditRecords is the number of records retained in each of the two audit buckets.
+// maxAuditRecords is the number of records retained in each audit bucket.
 const maxAuditRecords = 100_000
 
-// agentName is the actor name (the Audit.Who field) in audit records of the agent's automatic actions.
-const agentName = "agent"
-
-// auditPeerNamePrefix starts the actor name (the Audit.Who field) in audit records of changes replicated from peers.
-// Those records are stored with the automatic actions, so that they cannot evict the records of local manual changes.
-const auditPeerNamePrefix = "node "
-
-// These are the indexes of the two buckets in auditBuckets.
+// These are the indexes of the buckets in auditBuckets.
 const (
 	manualAudit = iota
 	automaticAudit
+	peerAudit
 )
 
-var auditBuckets = [...][]byte{manualAudit: []byte("audit"), automaticAudit: []byte("audit_agent")}
+// auditBuckets holds the names of the buckets. The first record of a peer creates the peers' bucket, so that an agent
+// can open an older file on a full disk.
+var auditBuckets = [...][]byte{
+	manualAudit:    []byte("audit"),
+	automaticAudit: []byte("audit_agent"),
+	peerAudit:      []byte("audit_peers"),
+}
+
+// auditCounts holds a number of records for each of auditBuckets.
+type auditCounts [len(auditBuckets)]int
 
 // A storedAudit is an audit record in the state file.
 type storedAudit struct {
@@ -102,16 +106,19 @@ func auditPrefix(key []byte) (p netip.Prefix, known bool) {
 
 // auditBucketIndex returns the index of the bucket in which a record belongs.
 func auditBucketIndex(a *Audit) int {
-	if a.Who == agentName || strings.HasPrefix(a.Who, auditPeerNamePrefix) {
+	switch {
+	case !a.IsManual():
 		return automaticAudit
+	case a.IsFromPeer():
+		return peerAudit
 	}
 	return manualAudit
 }
 
 // writeAudit appends the records and removes the oldest ones beyond maxAuditRecords. counts is the number of records in
 // each bucket, and writeAudit returns the updated numbers.
-func writeAudit(tx *bolt.Tx, records []Audit, counts [2]int, trustedNow time.Time) ([2]int, error) {
-	var remaining [2]int // records in the list that are still to be written, by bucket
+func writeAudit(tx *bolt.Tx, records []Audit, counts auditCounts, trustedNow time.Time) (auditCounts, error) {
+	var remaining auditCounts // records in the list that are still to be written, by bucket
 	for i := range records {
 		remaining[auditBucketIndex(&records[i])]++
 	}
@@ -128,12 +135,15 @@ func writeAudit(tx *bolt.Tx, records []Audit, counts [2]int, trustedNow time.Tim
 		if err != nil {
 			return counts, err
 		}
-		seq, err := tx.Bucket(auditBuckets[manualAudit]).NextSequence() // the counter of both buckets
+		seq, err := tx.Bucket(auditBuckets[manualAudit]).NextSequence() // the counter of all buckets
 		if err != nil {
 			return counts, err
 		}
 
-		bucket := tx.Bucket(auditBuckets[bucketIndex])
+		bucket, err := tx.CreateBucketIfNotExists(auditBuckets[bucketIndex])
+		if err != nil {
+			return counts, err
+		}
 		bucket.FillPercent = appendOnlyFill
 		if err := bucket.Put(auditKey(seq, record.Prefix), value); err != nil {
 			return counts, err
@@ -168,22 +178,25 @@ func evictOldest(bucket *bolt.Bucket, n int) (int, error) {
 func (s *Store) History(p netip.Prefix, limit int) (records []Audit, err error) {
 	err = s.view(func(tx *bolt.Tx) error {
 		// keys and vals hold the newest record of each bucket that has not been looked at yet.
-		var cursors [2]*bolt.Cursor
-		var keys, vals [2][]byte
+		var cursors [len(auditBuckets)]*bolt.Cursor
+		var keys, vals [len(auditBuckets)][]byte
 		for i, name := range auditBuckets {
-			cursors[i] = tx.Bucket(name).Cursor()
-			keys[i], vals[i] = cursors[i].Last()
+			if bucket := tx.Bucket(name); bucket != nil {
+				cursors[i] = bucket.Cursor()
+				keys[i], vals[i] = cursors[i].Last()
+			}
 		}
 
-		// Merge the two buckets by their common sequence numbers.
+		// Merge the buckets by their common sequence numbers.
 		for len(records) < limit {
-			manual, automatic := keys[manualAudit], keys[automaticAudit]
-			if manual == nil && automatic == nil {
-				break
+			newest := 0
+			for i, key := range keys {
+				if keys[newest] == nil || keySeq(key) > keySeq(keys[newest]) {
+					newest = i
+				}
 			}
-			newest := manualAudit
-			if manual == nil || keySeq(automatic) > keySeq(manual) {
-				newest = automaticAudit
+			if keys[newest] == nil {
+				break
 			}
 
 			if record, ok := decodeMatchingAudit(keys[newest], vals[newest], p); ok {

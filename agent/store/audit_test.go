@@ -59,7 +59,7 @@ func TestAutomaticBlocksDoNotEvictManualAuditRecords(t *testing.T) {
 
 	s.Close()
 	s = mustOpen(t, path)
-	if want := [2]int{manualAudit: 1, automaticAudit: maxAuditRecords}; s.auditCounts != want {
+	if want := (auditCounts{manualAudit: 1, automaticAudit: maxAuditRecords}); s.auditCounts != want {
 		t.Errorf("audit record counts after reopening = %v, want %v", s.auditCounts, want)
 	}
 }

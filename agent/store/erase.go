@@ -9,10 +9,10 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// Erase removes personal data, such as an account name. It replaces these texts with the result of edit: the Detail
-// field of each audit record, each log line in the evidence, and the reason and the author of each manual entry. It
-// then copies the database to a new file, because bbolt leaves deleted data in free pages until it reuses them. Commits
-// and reads continue meanwhile. Finally, it deletes the damaged files that repairs have left.
+// Erase removes personal data, such as an account name. It replaces these texts with the result of edit: the Detail and
+// Author fields of each audit record, each log line in the evidence, and the reason and the author of each manual
+// entry. It then copies the database to a new file, because bbolt leaves deleted data in free pages until it reuses
+// them. Commits and reads continue meanwhile. Finally, it deletes the damaged files that repairs have left.
 func (s *Store) Erase(ctx context.Context, edit func(text string) string) error {
 	// The damaged files are deleted last, because a repair may add one during the copy. They are deleted even if the
 	// copy fails, which may make room for the next attempt.
@@ -30,6 +30,9 @@ func (s *Store) eraseRecords(ctx context.Context, edit func(text string) string)
 	}
 	return s.editAuditAndCopyFile(ctx, func(a *storedAudit) (keep bool) {
 		a.Detail = edit(a.Detail)
+		if a.Author != "" {
+			a.Author = edit(a.Author)
+		}
 		return true
 	})
 }
@@ -59,7 +62,7 @@ func (s *Store) Purge(ctx context.Context, before time.Time) error {
 }
 
 // editAuditAndCopyFile calls edit for each audit record and then copies the database to a new file. edit may change the
-// Detail field.
+// record, except for its prefix.
 func (s *Store) editAuditAndCopyFile(ctx context.Context, edit func(*storedAudit) (keep bool)) error {
 	s.compactMu.Lock()
 	defer s.compactMu.Unlock()
@@ -70,11 +73,11 @@ func (s *Store) editAuditAndCopyFile(ctx context.Context, edit func(*storedAudit
 			return nil
 		}
 
-		oldDetail := record.Detail
+		old := record
 		keep := edit(&record)
 		if !keep {
 			changes[string(k)] = nil
-		} else if record.Detail != oldDetail {
+		} else if record != old {
 			changes[string(k)], err = json.Marshal(record)
 		}
 		return err

@@ -7,6 +7,9 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
+// agentName is the actor in the audit records of automatic actions.
+const agentName = "agent"
+
 // setVersion writes another version into the file, as a newer agent would.
 func (s *Store) setVersion(v string) error {
 	return s.update(func(tx *bolt.Tx) error { return tx.Bucket(bucketMeta).Put(formatVersionKey, []byte(v)) })

@@ -225,12 +225,20 @@ func (s *Store) initBuckets() error {
 // number. New records would overwrite old ones there.
 func loweredSequences(tx *bolt.Tx) map[*bolt.Bucket]uint64 {
 	lastSeq := func(name []byte) uint64 {
-		k, _ := tx.Bucket(name).Cursor().Last()
+		bucket := tx.Bucket(name)
+		if bucket == nil {
+			return 0
+		}
+		k, _ := bucket.Cursor().Last()
 		return keySeq(k)
 	}
 
-	// The two audit buckets share the sequence number of the first.
-	lastAuditSeq := max(lastSeq(auditBuckets[manualAudit]), lastSeq(auditBuckets[automaticAudit]))
+	// The audit buckets share the sequence number of the first.
+	var lastAuditSeq uint64
+	for _, name := range auditBuckets {
+		lastAuditSeq = max(lastAuditSeq, lastSeq(name))
+	}
+
 	highest := map[*bolt.Bucket]uint64{
 		tx.Bucket(bucketEntries):             lastSeq(bucketEntries),
 		tx.Bucket(auditBuckets[manualAudit]): lastAuditSeq,
@@ -303,5 +311,5 @@ func checkSameFile(f *os.File, path string) error {
 
 // pagesOf returns a state file for reading without bbolt.
 func pagesOf(f *os.File) boltfile.File {
-	return boltfile.File{File: f, Buckets: append([][]byte{bucketBalances}, buckets...)}
+	return boltfile.File{File: f, Buckets: slices.Concat(optionalBuckets, buckets)}
 }

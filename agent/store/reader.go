@@ -91,27 +91,23 @@ func (r *Reader) EvidenceOf(p netip.Prefix) ([]byte, error) { return r.get(bucke
 // History returns up to limit audit records whose prefix overlaps p, newest first. Unlike [Store.History], it requires
 // a valid prefix.
 func (r *Reader) History(p netip.Prefix, limit int) ([]Audit, error) {
-	type numbered struct {
-		seq uint64
-		Audit
-	}
-
-	var found []numbered
+	var found []numberedAudit
 	var firstErr error
 	for _, bucket := range auditBuckets {
 		err := r.forEachRecord(bucket, func(k, v []byte) {
 			if record, ok := decodeMatchingAudit(k, v, p); ok && p.IsValid() {
-				found = append(found, numbered{keySeq(k), record})
+				found = append(found, numberedAudit{keySeq(k), record})
 			}
 		})
 		firstErr = cmp.Or(firstErr, err)
 	}
 
-	slices.SortFunc(found, func(a, b numbered) int { return cmp.Compare(b.seq, a.seq) })
+	slices.SortFunc(found, func(a, b numberedAudit) int { return cmp.Compare(b.seq, a.seq) })
 	list := make([]Audit, min(limit, len(found)))
 	for i := range list {
 		list[i] = found[i].Audit
 	}
+	fixAuditOrder(list)
 	return list, firstErr
 }
 

@@ -44,6 +44,7 @@ var bucketDescriptions = map[string]string{
 	"extra":       "internal state",
 	"audit":       "history",
 	"audit_agent": "history",
+	"audit_peers": "history",
 	"":            "records of any kind", // the damage may be in any bucket
 }
 

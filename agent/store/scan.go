@@ -67,8 +67,13 @@ func (s *Store) findChanges(
 }
 
 // scanBatch calls edit for up to compactBatchSize records of b, starting at the key from. It returns the changes that
-// edit has requested, and the key at which to continue, which is nil at the end of the bucket.
+// edit has requested, and the key at which to continue, which is nil at the end of the bucket. b is nil for a bucket
+// that does not exist yet.
 func scanBatch(b *bolt.Bucket, from []byte, edit recordEditor) (changes map[string][]byte, next []byte, err error) {
+	if b == nil {
+		return nil, nil, nil
+	}
+
 	changes = map[string][]byte{}
 	cursor := b.Cursor()
 	k, v := cursor.Seek(from)

@@ -17,8 +17,9 @@
 //	scores       secondary part of the scores: details of the sources, and the site profile
 //	marks        input ID -> log checkpoint (package stream)
 //	evidence     prefix -> JSON
-//	audit        sequence number and prefix -> Audit as JSON, for manual changes
-//	audit_agent  like audit, for the agent's automatic actions
+//	audit        sequence number and prefix -> Audit as JSON, for this node's manual changes
+//	audit_peers  like audit, for the peers' manual changes
+//	audit_agent  like audit, for automatic actions
 //	extra        name -> data of other components of the agent
 //
 // Entries are appended, because random keys would rewrite a page for each block. Compact removes a record once its
@@ -61,11 +62,14 @@ var (
 	bucketEvidence    = []byte("evidence")
 	bucketExtra       = []byte("extra")
 
-	// buckets lists the buckets that every file has. The balances bucket is created by the first score.
+	// buckets lists the buckets that every file has.
 	buckets = [][]byte{
 		bucketMeta, bucketEntries, bucketScores, bucketCheckpoints, bucketEvidence, bucketExtra,
 		auditBuckets[manualAudit], auditBuckets[automaticAudit],
 	}
+
+	// optionalBuckets lists the buckets that their first record creates.
+	optionalBuckets = [][]byte{bucketBalances, auditBuckets[peerAudit]}
 
 	formatVersionKey = []byte("version")
 )
@@ -93,7 +97,7 @@ type Store struct {
 
 	commitMu        sync.Mutex                // taken with lockCommits
 	commitStart     atomic.Pointer[time.Time] // when commitMu was locked; nil while it is unlocked
-	auditCounts     [2]int                    // number of records in each audit bucket
+	auditCounts     auditCounts               // number of records in each audit bucket
 	changed         changedKeys               // nil unless the file is being copied; guarded by commitMu
 	lastPageRelease time.Time                 // time of the last releasePages call; guarded by commitMu
 
@@ -167,7 +171,7 @@ func (s *Store) Commit(batch *Batch) error {
 		return s.withDB(func() error { return nil })
 	}
 
-	var auditCounts [2]int
+	var counts auditCounts
 	now := s.now()
 	err := s.update(func(tx *bolt.Tx) (err error) {
 		s.freelistWrites.Add(countFreePages(tx) * freelistEntrySize)
@@ -177,14 +181,14 @@ func (s *Store) Commit(batch *Batch) error {
 		if err := s.putKeyedRecords(tx, batch); err != nil {
 			return err
 		}
-		auditCounts, err = writeAudit(tx, batch.Audit, s.auditCounts, now)
+		counts, err = writeAudit(tx, batch.Audit, s.auditCounts, now)
 		return err
 	})
 	if err != nil {
 		return fmt.Errorf("cannot write state file %s: %w", s.path, err)
 	}
 
-	s.auditCounts = auditCounts
+	s.auditCounts = counts
 	s.entryRecords.Add(int64(len(batch.Entries)))
 
 	// The pages that commits touch stay resident. Release them periodically, and sooner after a large batch.

@@ -220,6 +220,8 @@ func (w *Writer) enqueue(saved *Batch, resets int) {
 
 	batch := w.batch
 	w.batch = Batch{}
+	batch.Audit = append(batch.Audit, w.peerChanges.Audit...)
+	w.peerChanges = Batch{}
 	batch.AddEntries(w.opts.Table.DrainInParts())
 	batch.Extra = mergeMaps(batch.Extra, saved.Extra)
 	batch.ScoreRecords = saved.ScoreRecords
