@@ -6,6 +6,7 @@
 //	explain.go         why, worded in explain_text.go
 //	explain_cluster.go what why asks the peers; peer_requests.go answers them
 //	edit.go            block, unblock and allow
+//	state.go           the audit trail and backups
 //	enable_disable.go  switching filtering off and on
 //	sockets.go         the Unix sockets
 //	helpdesk.go        queries in free text; address_lookup.go serves lookup

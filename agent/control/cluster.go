@@ -131,7 +131,7 @@ func handleKeys(agent Agent, _ *request) (any, error) {
 }
 
 func handleChangeKey(agent Agent, r *request, body KeyRequest) (any, error) {
-	if !r.creds().mayChangeKeys() {
+	if !r.creds().isRootOrAgent() {
 		return nil, errNotRoot
 	}
 

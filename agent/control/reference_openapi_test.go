@@ -78,6 +78,14 @@ func (x *typeIndex) requestBody(request any) *body {
 	return &b
 }
 
+// responseBody describes the response of a routeDoc.
+func (x *typeIndex) responseBody(response any) body {
+	if binary, ok := response.(binaryBody); ok {
+		return newBody(binary.description, binary.mediaType, schema{Type: "string", Format: "binary"})
+	}
+	return x.jsonBody("success", response)
+}
+
 func parametersOf(doc routeDoc) (all []parameter) {
 	if strings.Contains(doc.pattern, "{name}") {
 		all = append(all, parameter{"name", "path", "name of the feed", true, schema{Type: "string"}})
@@ -125,7 +133,7 @@ func TestReferenceOpenAPI(t *testing.T) {
 			Parameters:  parametersOf(doc),
 			RequestBody: types.requestBody(doc.request),
 			Responses: map[string]body{
-				"200":     types.jsonBody("success", doc.response),
+				"200":     types.responseBody(doc.response),
 				"default": types.jsonBody("error", Error{}),
 			},
 		}

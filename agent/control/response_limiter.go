@@ -46,8 +46,8 @@ type responseLimiter struct {
 	readers map[*door.Conn]struct{} // connections that are receiving a large response
 }
 
-func newResponseLimiter() *responseLimiter {
-	return &responseLimiter{slots: make(chan struct{}, maxLargeResponses), readers: map[*door.Conn]struct{}{}}
+func newResponseLimiter(slots int) *responseLimiter {
+	return &responseLimiter{slots: make(chan struct{}, slots), readers: map[*door.Conn]struct{}{}}
 }
 
 // acquire waits for a free slot. The caller must call release once the response has been sent.

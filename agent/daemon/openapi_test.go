@@ -57,6 +57,8 @@ func newAPIChecker(t *testing.T, socket string) *apiChecker {
 		}
 	}
 
+	openapi3filter.RegisterBodyDecoder("application/gzip", openapi3filter.FileBodyDecoder)
+
 	unused := map[string]bool{}
 	for _, item := range spec.Paths.Map() {
 		for _, operation := range item.Operations() {
@@ -227,7 +229,7 @@ notify: {webhook: %q, smtp: "127.0.0.1:1"}`, remote.URL))
 		"why?prefix=198.18.7.1", "lookup?address=198.18.1.9", "writers?prefix=198.18.0.0/16", "summary", "top?newest=5",
 		"history", "watch?wait=0&program=test", "feeds", "peers", "cluster/keys", "accounts",
 		"accounts?login=anna@example.org", "reputation", "reputation?address=198.18.9.25", "policy",
-		"audit?all=1&limit=2&since=2020-01-01T00:00:00Z",
+		"audit?all=1&limit=2&since=2020-01-01T00:00:00Z", "backup",
 	} {
 		api.ok("GET /v1/"+query, "")
 	}

@@ -33,12 +33,7 @@ func (s *Store) Shrink(ctx context.Context) error {
 	defer s.compactMu.Unlock()
 	s.freelistWrites.Store(0) // also if the copy fails, so that a full disk is not filled again at once
 
-	var free, used int64
-	err := s.view(func(tx *bolt.Tx) error {
-		free = countFreePages(tx) * int64(s.db.Info().PageSize)
-		used = tx.Size() - free
-		return nil
-	})
+	used, free, err := s.usage()
 	if err != nil {
 		return err
 	}
@@ -46,10 +41,28 @@ func (s *Store) Shrink(ctx context.Context) error {
 	if free < minFreeSize || float64(free) < minFreeShare*float64(s.Size()) {
 		return nil
 	}
+	if err := s.checkRoomForCopy(used); err != nil {
+		return err
+	}
+	return s.replaceWithCopy(ctx)
+}
+
+// usage returns the bytes in the used and in the free pages of the file.
+func (s *Store) usage() (used, free int64, err error) {
+	err = s.view(func(tx *bolt.Tx) error {
+		free = countFreePages(tx) * int64(s.db.Info().PageSize)
+		used = tx.Size() - free
+		return nil
+	})
+	return used, free, err
+}
+
+// checkRoomForCopy returns an error if a copy of the given number of used bytes may fill the disk.
+func (s *Store) checkRoomForCopy(used int64) error {
 	if needed := used + copyMargin; !hasRoom(s.path, needed) {
 		return fmt.Errorf("a copy of the state file needs %d MB: %w", needed>>20, unix.ENOSPC)
 	}
-	return s.replaceWithCopy(ctx)
+	return nil
 }
 
 // statfs is unix.Statfs. Tests replace it to simulate a full disk.
