@@ -200,6 +200,8 @@ func TestWriteJSONMatchesEncoder(t *testing.T) {
 		List{},
 		List{Entries: []Listed{}},
 		(&largeListAgent{}).List(block.Query{}),
+		AuditTrail{},
+		AuditTrail{Records: []Audit{{Who: "<a>"}, {}}, LeftOut: 1, CompleteSince: time.Unix(1, 0)},
 		Reputation{},
 		Reputation{
 			Own:      []OwnAddress{{}, {}},

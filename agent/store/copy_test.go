@@ -200,7 +200,7 @@ func openMirroredStore(t *testing.T, path string) mirroredStore {
 func batchForStep(step int) *Batch {
 	return &Batch{
 		Entries: []block.Entry{testEntry(step)},
-		Audit:   []Audit{{Time: t0, Who: agentName}, {Time: t0, Who: "root"}},
+		Audit:   []Audit{{Time: t0, Who: agentName}, {Time: t0, Who: "root"}, {Time: t0, Who: "node mx2"}},
 		Extra: map[string][]byte{
 			fmt.Sprint("record ", step): nil, // deleted
 			"record 0":                  fmt.Append(nil, step),

@@ -74,7 +74,7 @@ func TestPurgeRemovesDeletedDataAndOldAuditRecords(t *testing.T) {
 	if got := wholeHistory(t, s); len(got) != 1 || got[0].Action != "off" {
 		t.Errorf("history after Purge = %+v, want only the record of the action off", got)
 	}
-	if want := [2]int{manualAudit: 1, automaticAudit: 0}; s.auditCounts != want {
+	if want := (auditCounts{manualAudit: 1}); s.auditCounts != want {
 		t.Errorf("audit record counts after Purge = %v, want %v", s.auditCounts, want)
 	}
 }

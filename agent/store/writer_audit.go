@@ -34,8 +34,8 @@ func (w *Writer) AuditTrail(ctx context.Context, q control.AuditQuery) (control.
 	}
 
 	var completeSince time.Time
-	for bucketIndex, bucket := range auditBuckets {
-		fullSince, err := w.file.scanAudit(ctx, bucket, func(record Audit, seq uint64) {
+	for bucketIndex := range auditBuckets {
+		fullSince, err := w.file.scanAudit(ctx, bucketIndex, func(record Audit, seq uint64) {
 			// A pending record may have been written meanwhile.
 			if q.Matches(&record) && !pending[record] {
 				found.add(record, seq)
@@ -78,12 +78,10 @@ func (w *Writer) unwrittenAudits(q control.AuditQuery) (records []Audit) {
 // scanAudit calls visit for each readable record of an audit bucket, the oldest first. If the bucket is full, it
 // returns the time at which the oldest record was written.
 func (s *Store) scanAudit(
-	ctx context.Context, bucket []byte, visit func(record Audit, seq uint64),
+	ctx context.Context, bucketIndex int, visit func(record Audit, seq uint64),
 ) (fullSince time.Time, err error) {
 	var oldest time.Time
-	count := 0
 	decode := func(k, v []byte, _ map[string][]byte) error {
-		count++
 		var record storedAudit
 		if json.Unmarshal(v, &record) != nil {
 			return nil
@@ -96,11 +94,16 @@ func (s *Store) scanAudit(
 		return nil
 	}
 
-	err = s.findChanges(ctx, bucket, decode, nil) // decode requests no changes, so nothing is written
-	if err != nil || count < maxAuditRecords {
+	err = s.findChanges(ctx, auditBuckets[bucketIndex], decode, nil) // decode requests no changes
+	if err != nil || !s.isAuditBucketFull(bucketIndex) {
 		return time.Time{}, err
 	}
 	return oldest, nil
+}
+
+func (s *Store) isAuditBucketFull(bucketIndex int) bool {
+	defer s.lockCommits()()
+	return s.auditCounts[bucketIndex] >= maxAuditRecords
 }
 
 // newestAudits keeps the newest of the records that are added to it, in memory that is proportional to the limit.

@@ -242,6 +242,13 @@ func TestAgentLifecycleUnderSystemd(t *testing.T) {
 		t.Error("the lines of an ordinary user caused a block")
 	}
 
+	// The sandbox permits a backup, also to a directory that the agent cannot access.
+	const archive = "/run/state.tar.gz"
+	m.run(ctlPath, "backup", archive)
+	if files := m.run("tar", "-tzf", archive); !strings.Contains(files, "mxshield/state.db") {
+		t.Errorf("the backup has the files %q, want the state file", files)
+	}
+
 	// The agent is killed.
 	first := m.unitProperty("MainPID")
 	m.run("systemctl", "kill", "-s", "KILL", "mxshield-agent")
