@@ -23,6 +23,8 @@ type measurement struct {
 	CPU    time.Duration
 	Memory int64  // the highest sampled sum of anonymous memory, in bytes
 	Result string // the part of the outcome that must not depend on the build
+
+	IsMissing bool // the build lacks the command
 }
 
 // measure runs an operation and records its cost. That includes the agent's work until it is idle again.

@@ -12,6 +12,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"time"
 
@@ -52,8 +53,8 @@ func runJob(ctx context.Context, j job) (measurements []measurement, err error) 
 	hosts := [][]func(*site, context.Context) error{
 		{(*site).importBlocks},
 		{
-			(*site).searchLogs, (*site).lookUpTickets, (*site).detectBots, (*site).listBlocks, (*site).useStoppedAgent,
-			(*site).unblockAll,
+			(*site).searchLogs, (*site).lookUpTickets, (*site).detectBots, (*site).listBlocks, (*site).readState,
+			(*site).useStoppedAgent, (*site).unblockAll,
 		},
 	}
 	topology, err := l.Cluster(len(hosts))
@@ -196,6 +197,16 @@ func (s *site) listBlocks(ctx context.Context) error {
 	)
 }
 
+// readState measures the commands that read the accounts, the audit trail and the whole state.
+func (s *site) readState(ctx context.Context) error {
+	return errors.Join(
+		s.measureCommand(ctx, "", "accounts"),
+		s.measureNewCommand(ctx, "audit"),
+		s.measureNewCommand(ctx, "audit --all --limit 0"),
+		s.measureNewCommand(ctx, "backup", filepath.Join(s.agent.Dir, "backup.tar.gz")),
+	)
+}
+
 // useStoppedAgent stops the agent, runs the commands for single clients, and starts it again.
 func (s *site) useStoppedAgent(ctx context.Context) error {
 	if err := s.agent.Stop(); err != nil {
@@ -234,6 +245,22 @@ func (s *site) measureCommand(ctx context.Context, note, command string, args ..
 	return s.measure(ctx, "`"+command+"`"+note, func() (string, error) {
 		return "", s.run(io.Discard, append(strings.Fields(command), args...)...)
 	})
+}
+
+// measureNewCommand is like measureCommand, for a command that the latest release may lack.
+func (s *site) measureNewCommand(ctx context.Context, command string, args ...string) error {
+	var help strings.Builder
+	if err := s.run(&help, "--help"); err != nil {
+		return err
+	}
+
+	name, _, _ := strings.Cut(command, " ")
+	isListed := regexp.MustCompile(`(?m)^ +` + name + `  `).MatchString(help.String())
+	if !isListed {
+		s.measurements = append(s.measurements, measurement{Name: "`" + command + "`", IsMissing: true})
+		return nil
+	}
+	return s.measureCommand(ctx, "", command, args...)
 }
 
 // decode runs a command, and decodes its JSON output into value.

@@ -19,10 +19,15 @@ func report(w io.Writer, current, release series) error {
 
 	var errs []error
 	for i, m := range current.large {
+		growth := m.CPU.Seconds() / current.small[i].CPU.Seconds()
 		old := release.large[i]
+		if old.IsMissing {
+			fmt.Fprintf(w, "| %s | %.2f | - | - | - | %.1f | %d | - |\n", m.Name, m.CPU.Seconds(), growth, m.Memory>>20)
+			continue
+		}
+
 		speedup := old.CPU.Seconds() / m.CPU.Seconds()
 		smallSpeedup := release.small[i].CPU.Seconds() / current.small[i].CPU.Seconds()
-		growth := m.CPU.Seconds() / current.small[i].CPU.Seconds()
 		fmt.Fprintf(w, "| %s | %.2f | %.2f | %.1f | %.1f | %.1f | %d | %d |\n",
 			m.Name, m.CPU.Seconds(), old.CPU.Seconds(), speedup, smallSpeedup, growth, m.Memory>>20, old.Memory>>20)
 

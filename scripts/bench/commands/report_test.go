@@ -30,6 +30,19 @@ func TestReportPrintsRatios(t *testing.T) {
 	}
 }
 
+func TestReportPrintsGrowthOfCommandThatReleaseLacks(t *testing.T) {
+	current := newSeries(time.Second/2, 4*time.Second, 50, "")
+	missing := []measurement{{Name: "export", IsMissing: true}}
+
+	var table strings.Builder
+	if err := report(&table, current, series{missing, missing}); err != nil {
+		t.Fatalf("report: %v", err)
+	}
+	if want := "| export | 4.00 | - | - | - | 8.0 | 50 | - |\n"; !strings.HasSuffix(table.String(), want) {
+		t.Errorf("the table is\n%s\nwant it to end with %q", &table, want)
+	}
+}
+
 func TestReportRejectsDifferentResults(t *testing.T) {
 	current := newSeries(time.Second, time.Second, 1, "9 lines")
 	release := newSeries(time.Second, time.Second, 1, "10 lines")
