@@ -45,8 +45,8 @@ func (w *Writer) shrink(ctx context.Context) {
 	}
 }
 
-// Erase rewrites the state file so that no deleted record remains in it, and applies the edit function to the texts that
-// [Store.Erase] lists. It also deletes the damaged files that repairs have left.
+// Erase rewrites the state file so that no deleted record remains in it, and applies the edit function to the texts
+// that [Store.Erase] lists. It also deletes the damaged files that repairs have left.
 func (w *Writer) Erase(edit func(string) string) error {
 	return w.await(diskio.Go(func() error { return w.file.Erase(context.Background(), edit) }))
 }
