@@ -45,7 +45,7 @@ func TestApplyBatchEqualsSingleCalls(t *testing.T) {
 		var want []Outcome
 		for range 200 {
 			e := randomBulkEntry(random)
-			apply := single.ApplyManual
+			apply := single.Apply
 			if e.Automatic() {
 				apply = single.Restore
 			}

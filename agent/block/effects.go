@@ -7,9 +7,6 @@ import (
 
 // This file tells an operator's commands what their entries do to other entries and rules.
 
-// ApplyManual is like Apply.
-func (t *Table) ApplyManual(e Entry, now time.Time) (Result, error) { return t.Apply(e, now) }
-
 // isNewDecision reports whether the operator's entry e differs from what operators on any node have last decided about
 // its prefix. It returns false for an unblock, which changes something only if it cancels a block.
 func (d *decider) isNewDecision(e *Entry, nowUnix uint32) bool {

@@ -110,7 +110,7 @@ func (o *Order) applyTo(table *block.Table, p netip.Prefix) (block.Result, error
 	if o.IsAutomatic() {
 		return table.Restore(o.Entry(p), o.Time)
 	}
-	return table.ApplyManual(o.Entry(p), o.Time)
+	return table.Apply(o.Entry(p), o.Time)
 }
 
 const (

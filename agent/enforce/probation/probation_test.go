@@ -217,7 +217,7 @@ func TestOnlyClientsOfListsAreLookedUp(t *testing.T) {
 	manual.Prefix = netip.MustParsePrefix("198.18.2.0/24")
 	imported.Prefix = netip.MustParsePrefix("198.18.3.0/24")
 	for _, entry := range []block.Entry{manual, imported} {
-		if _, err := f.opts.Table.ApplyManual(entry, now); err != nil {
+		if _, err := f.opts.Table.Apply(entry, now); err != nil {
 			t.Fatal(err)
 		}
 	}
