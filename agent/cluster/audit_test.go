@@ -48,10 +48,10 @@ func TestEveryNodeListsChangesWithAuthorAndTime(t *testing.T) {
 	mx3 := c.Add(defaultConfig)
 
 	wantCounts := map[string]int{
-		"block bulk":                       bulkSize,
-		"unblock ticket 7":                 1,
+		"block bulk":                          bulkSize,
+		"unblock ticket 7":                    1,
 		"allow domain:partner.test: invoices": 1,
-		"lock account berta@example.org":   1,
+		"lock account berta@example.org":      1,
 	}
 	for _, n := range []*agenttest.Node{mx2, mx3} {
 		n.Await("all changes are listed", func() bool { return len(auditTrail(n)) >= bulkSize+3 })
