@@ -134,8 +134,18 @@ func (w *feedWorker) hasLocalCopy(record *sourceRecord) bool {
 	if record.Pending != nil {
 		return w.pendingList != nil
 	}
-	_, ok := w.activeList()
-	return ok
+	active, ok := w.activeList()
+	return ok && !w.predatesRecord(&active, record)
+}
+
+// predatesRecord reports whether a list is older than the one that was last activated, as after the restore of a
+// backup. Each activation sets the expiry, so an older list expires too early.
+func (w *feedWorker) predatesRecord(list *block.FeedList, record *sourceRecord) bool {
+	if w.LAPI != "" { // such a list may keep its expiry, and is fetched whole after each start
+		return false
+	}
+	earliestExpiry := record.LastActivated.Add(w.listTTL()).Truncate(time.Second)
+	return list.Until.Before(earliestExpiry)
 }
 
 // download requests a list. If record has cache validators, the request is conditional (RFC 9110,
