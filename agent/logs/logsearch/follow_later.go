@@ -218,7 +218,7 @@ func collectLines(ctx context.Context, inputs []stream.Input, allWords *wordscan
 	for b := range blocks {
 		var lines []logLine
 		if b.Relevant {
-			lines = linesWithAny(&b, allWords)
+			lines = linesWithAny(b.Decoded(), allWords)
 		}
 		for _, c := range active {
 			c.add(lines)

@@ -71,7 +71,7 @@ func randomTicket(log string, random *rand.Rand) []Query {
 func asDockerRecords(log string) string {
 	var records strings.Builder
 	for line := range strings.Lines(log) {
-		fmt.Fprintf(&records, `{"log":%q,"stream":"stdout","time":%q}`+"\n", line, testDay.Format(time.RFC3339))
+		records.WriteString(logtest.JSONLine(line, "stdout", testDay))
 	}
 	return records.String()
 }

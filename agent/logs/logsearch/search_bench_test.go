@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/logs/logtest"
 	"github.com/mxshield/mxshield/agent/logs/stream"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
@@ -130,4 +131,47 @@ func benchmarkTicket(b *testing.B, inputs []stream.Input, queries []Query) {
 	b.ReportMetric(one.Seconds()*1000/float64(b.N), "cpu-ms/one")
 	b.ReportMetric(five.Seconds()*1000/float64(b.N), "cpu-ms/five")
 	b.ReportMetric(five.Seconds()/one.Seconds(), "five/one")
+}
+
+// dockerLog returns the lines of a siteLog as Docker stores them, with timestamps in the given layout.
+func dockerLog(t testing.TB, log, layout string) string {
+	t.Helper()
+	var records strings.Builder
+	for line := range strings.Lines(log) {
+		timestamp, rest, _ := strings.Cut(line, " ")
+		at, err := time.Parse(time.RFC3339, timestamp)
+		if err != nil {
+			t.Fatal(err)
+		}
+		const delay = 123456789 * time.Nanosecond
+		records.WriteString(logtest.JSONLine(at.Format(layout)+" "+rest, "stdout", at.Add(delay)))
+	}
+	return records.String()
+}
+
+// BenchmarkUser measures the search for a user who has only received mail, which reads the whole log. All logs have the
+// same lines.
+func BenchmarkUser(b *testing.B) {
+	const messages = 100_000
+	plain := siteLog(maillog.Postfix, messages, 1000)
+
+	for _, log := range []struct{ name, text string }{
+		{"plain", plain},
+		{"docker", dockerLog(b, plain, "2006-01-02T15:04:05.000000-07:00")},
+		{"docker-without-zone", dockerLog(b, plain, time.Stamp)},
+	} {
+		b.Run("log="+log.name, func(b *testing.B) {
+			inputs := withTimestamps(writeLogInput(b, log.text))
+
+			var used time.Duration
+			for b.Loop() {
+				used += cpuTimeOf(func() {
+					if found := newUntimedPass(userQuery("reader")).run(b.Context(), inputs); !found[0].Complete {
+						b.Fatal("the search is incomplete")
+					}
+				})
+			}
+			b.ReportMetric(float64(b.N*len(log.text))/1e6/used.Seconds(), "MB/cpu-s")
+		})
+	}
 }

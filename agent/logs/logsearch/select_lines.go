@@ -1,7 +1,6 @@
 package logsearch
 
 import (
-	"bytes"
 	"iter"
 	"maps"
 	"net/netip"
@@ -27,6 +26,7 @@ const (
 // A selection is a set of lines of a block.
 type selection struct {
 	parser *maillog.Parser
+	block  *reread.Block
 	parts  [2]blockPart // Block.Preceding and Block.Text
 	size   int          // of the selected lines, in bytes
 
@@ -46,25 +46,26 @@ func (p *pass) selectLines(b *reread.Block) *reread.Block {
 		return nil
 	}
 	if p.parsesEveryLine {
-		return b
+		return b.Decoded()
 	}
 
 	sel := selection{
 		parser: p.parser,
+		block:  b,
 		parts:  [2]blockPart{{b.Preceding, map[int]bool{}}, {b.Text, map[int]bool{}}},
 		ids:    map[uint64]bool{},
 	}
 	sel.addMatchingLines(p.relevant, p.wordSets)
-	if sel.size == 0 {
+	if sel.size == 0 && !sel.needsAllLines {
 		return nil
 	}
 
 	if maillog.AffectsUnrelatedLines(b.Preceding) || maillog.AffectsUnrelatedLines(b.Text) {
-		return b
+		return b.Decoded()
 	}
 	sel.addRelatedLines()
 	if sel.needsAllLines {
-		return b
+		return b.Decoded()
 	}
 	return b.Only(sel.parts[0].offsets(), sel.parts[1].offsets())
 }
@@ -83,6 +84,10 @@ func (sel *selection) addMatchingLines(searches []*search, wordSets wordSetCache
 			senderWords = append(senderWords, s.words.domain...)
 			servers = append(servers, s.query.Servers...)
 		}
+	}
+
+	for _, word := range slices.Concat(addressWords, senderWords) {
+		sel.needsAllLines = sel.needsAllLines || !sel.block.CanSearchFor([]byte(word))
 	}
 
 	addresses := wordSets.get(addressWords)
@@ -137,7 +142,7 @@ func (sel *selection) add(part blockPart, lines iter.Seq2[int, []byte], isWanted
 			continue
 		}
 
-		line = bytes.TrimRight(line, "\r")
+		line, _ = sel.block.LineOf(line)
 		progress = sel.parser.Progress(line, time.Time{}) // the time of the line is not needed
 		if isWanted != nil && !isWanted(&progress) {
 			continue
@@ -156,5 +161,6 @@ func (sel *selection) addID(id []byte) {
 	if key := keyOf(id); len(id) > 0 && !sel.ids[key] {
 		sel.ids[key] = true
 		sel.newIDs = append(sel.newIDs, id)
+		sel.needsAllLines = sel.needsAllLines || !sel.block.CanSearchFor(id)
 	}
 }

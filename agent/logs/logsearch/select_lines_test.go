@@ -16,6 +16,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/logs/oldlogs"
 	"github.com/mxshield/mxshield/agent/logs/reread"
+	"github.com/mxshield/mxshield/agent/logs/logtest"
 	"github.com/mxshield/mxshield/agent/logs/stream"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
@@ -220,8 +221,41 @@ func TestSelectionKeepsResultOnGeneratedLogs(t *testing.T) {
 
 		log := mixMessages(messages, random)
 		inputs := writeLogInput(t, log)
+		if seed%3 == 0 {
+			inputs = withTimestamps(writeLogInput(t, asDockerRecords(log)))
+		}
 		for _, q := range queriesFor(log, 12, random) {
 			checkSelection(t, log, inputs, q)
+		}
+	}
+}
+
+// The search decodes only the records that match, unless their meaning depends on others.
+func TestSearchInDockerRecordsFindsOnlyRealLines(t *testing.T) {
+	rejection := stamp(strings.Replace(postfixDenied, "Access denied", "User unknown", 1), 1)
+	record := func(text string) string { return logtest.JSONLine(text, "stdout", testDay) }
+	const nginx = "2026/12/23 08:00:00 [info] 12#12: *7 client 192.0.2.1:50000 connected to 0.0.0.0:993\n"
+	middle := strings.Index(rejection, "kim@") + 2
+	sender := func(name string) string { return strings.Replace(rejection, "kim@", name+"@", 1) }
+
+	for _, tt := range []struct {
+		name, records, user string
+		isFound             bool
+	}{
+		{"whole line", record(rejection), "kim", true},
+		{"line in two fragments", record(rejection[:middle]) + record(rejection[middle:]), "kim", true},
+		{"color code in the address", record(sender("k\x1b[0mim")), "kim", true},
+		{"escape in the address", record(sender("r&d")), "r&d", true},
+		{"rest of another line", record("login failed for ") + record(rejection), "kim", false},
+		{"rest after a backslash and an n", record(`login failed for \n`) + record(rejection), "kim", false},
+		{"forgeable stream", record(nginx) + record(rejection), "kim", false},
+	} {
+		q := kimQuery()
+		q.Mailbox = tt.user + "@firm.example"
+		q.OmitsOthers = true
+		found := searchOne(t.Context(), withTimestamps(writeLogInput(t, tt.records)), q)
+		if got := found.Rejected != nil; got != tt.isFound {
+			t.Errorf("%s: found the rejection: %t, want %t", tt.name, got, tt.isFound)
 		}
 	}
 }

@@ -207,10 +207,11 @@ func TestReadBackwardDecodesContainerLogAndRotatedFile(t *testing.T) {
 			if b.Relevant != relevant {
 				t.Errorf("Relevant = %t, want %t", b.Relevant, relevant)
 			}
-			if !bytes.HasPrefix(b.Text, []byte("Dec 23 10:00:0")) {
-				t.Errorf("Text = %q, want a decoded line", b.Text)
+			line, _ := b.LastLine()
+			if !bytes.HasPrefix(line, []byte("Dec 23 10:00:0")) {
+				t.Errorf("the last line is %q, want a decoded one", line)
 			}
-			logtest.WantContains(t, "Text", string(b.Text), "from=<a@b.example>")
+			logtest.WantContains(t, "Text", string(b.Decoded().Text), "from=<a@b.example>")
 		}
 		if n != 2 {
 			t.Errorf("got %d blocks, want one for each of the two files", n)

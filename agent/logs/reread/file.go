@@ -122,28 +122,36 @@ func (f *reverseFileReader) scanFile(path string, yield func(Block) bool) error 
 	return scanBackward(file, fi.Size(), yieldBlock)
 }
 
-// decode replaces the container's records in a block with their lines. Decoding is slow, so of an irrelevant block it
-// keeps only the start, which shows how far back the search has got.
+// decode prepares a block of a container's records. Decoding is slow, so of an irrelevant block it keeps only the
+// start, which shows how far back the search has got. It leaves independent records to be decoded on demand.
 func (f *reverseFileReader) decode(b *Block, format record.Format) {
+	newDecodeFunc := func() (*record.Decoder, decodeFunc) {
+		d := record.NewDecoder(record.NewZoneDetector(f.parseTimestamp, nil), record.Options{Program: f.program})
+		return d, func(raw []byte) (record.Line, error) { return d.Decode(format, bytes.TrimRight(raw, "\r\n")) }
+	}
+
 	head := *b
 	head.Preceding = nil
 	head.Text = b.Text[:min(len(b.Text), irrelevantHeadSize)]
-	f.decodeRecords(&head, format)
+	headDecoder, decodeHead := newDecodeFunc()
+	head.decodeWith(decodeHead)
 	if !b.Relevant {
 		*b = head
 		return
 	}
-
-	f.decodeRecords(b, format)
 	b.head = &head
-}
 
-// decodeRecords replaces all records in a block with their lines.
-func (f *reverseFileReader) decodeRecords(b *Block, format record.Format) {
-	decoder := record.NewDecoder(record.NewZoneDetector(f.parseTimestamp, nil), record.Options{Program: f.program})
-	decode := func(line []byte) (record.Line, error) { return decoder.Decode(format, bytes.TrimRight(line, "\r\n")) }
-	b.Preceding, b.precedingRefTimes = decodeAll(bytes.Lines(b.Preceding), decode)
-	b.Text, b.textRefTimes = decodeAll(bytes.Lines(b.Text), decode)
+	if !record.AreIndependent(format, b.Preceding) || !record.AreIndependent(format, b.Text) {
+		_, decodeInOrder := newDecodeFunc()
+		b.decodeWith(decodeInOrder)
+		return
+	}
+
+	// The decoder of the head has learned the time zone.
+	b.decodeRecord = func(raw []byte) (record.Line, error) {
+		headDecoder.ForgetPending()
+		return decodeHead(raw)
+	}
 }
 
 // A blockFunc receives the fields of a Block, and reports whether the scan should continue.

@@ -37,6 +37,9 @@ func EndsInOtherField(text []byte) bool {
 	if hasAnyPrefix(field, "to=<", "user=<", "orig_to=<", "sasl_username=", "imap(", "pop3(", "lmtp(") {
 		return true
 	}
+	if hasAnyPrefix(field, `to=\u003c`, `user=\u003c`, `orig_to=\u003c`) { // in Docker's records
+		return true
+	}
 
 	// Exim logs a delivery as "=> ADDRESS" or "=> NAME <ADDRESS>".
 	if hasPrefix(field, "<") {

@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"time"
 
+	"github.com/valyala/fastjson"
+
 	"github.com/mxshield/mxshield/agent/parse/format"
 )
 
@@ -67,7 +69,9 @@ type Decoder struct {
 	container    string // the container from which all journal records have come so far, if there is one
 	containerUID int64
 
-	textBuf, lineBuf []byte // reused for each line
+	// These fields are reused for each line.
+	json             fastjson.Parser
+	textBuf, lineBuf []byte
 }
 
 // A partialLine is a line whose last fragment has not arrived. A fragment must never be parsed as a line of its own,
@@ -83,15 +87,13 @@ func NewDecoder(zones *ZoneDetector, o Options) *Decoder {
 	return &Decoder{Options: o, zones: zones, pending: map[string]*partialLine{}, forgeable: map[string]bool{}}
 }
 
-var parsers = [...]func([]byte) (Record, bool){Docker: parseDocker, CRI: parseCRI, Journal: ParseJournal}
-
 // Decode parses a record, which has no line terminator, and passes it to Add. The format must not be Plain.
 func (d *Decoder) Decode(f Format, b []byte) (Line, error) {
 	if len(b) == 0 {
 		return Line{}, ErrNoLine
 	}
 
-	r, ok := parsers[f](b)
+	r, ok := d.parse(f, b)
 	if !ok {
 		// The record may have been a fragment, which the next record of either stream would continue.
 		d.pending["stdout"] = &partialLine{discarded: true}
@@ -106,6 +108,16 @@ func (d *Decoder) Decode(f Format, b []byte) (Line, error) {
 		}
 	}
 	return d.Add(r)
+}
+
+func (d *Decoder) parse(f Format, b []byte) (Record, bool) {
+	switch f {
+	case Docker:
+		return parseDocker(&d.json, b)
+	case CRI:
+		return parseCRI(b)
+	}
+	return ParseJournal(b)
 }
 
 // trusts reports whether to use a journal record although the mail server's user and container are unknown. Any local

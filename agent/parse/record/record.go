@@ -1,17 +1,19 @@
 // Package record converts the records of container engines and of the systemd journal into log lines. The agent, replay
 // and the log search all use it, so they see the same lines at the same times.
 //
-//	record.go    the formats, and the records of Docker and CRI
-//	journal.go   the records of journalctl
-//	decoder.go   Decoder, which joins the records of a line and drops the lines that cannot be trusted
-//	timezone.go  ZoneDetector, which finds the time zone of timestamps that have none
+//	record.go       the formats, and the records of Docker and CRI
+//	journal.go      the records of journalctl
+//	decoder.go      Decoder, which joins the records of a line and drops the lines that cannot be trusted
+//	independent.go  the records that can be searched without decoding them
+//	timezone.go     ZoneDetector, which finds the time zone of timestamps that have none
 package record
 
 import (
 	"bytes"
-	"encoding/json"
 	"regexp"
 	"time"
+
+	"github.com/valyala/fastjson"
 )
 
 // A Format is the way in which a log stores its lines.
@@ -118,18 +120,32 @@ type Record struct {
 // Output returns a record for a complete line that a container wrote at the given time.
 func Output(at time.Time, text []byte) Record { return Record{Time: at, text: text, isOutput: true} }
 
-// parseDocker parses a record of Docker's json-file driver. Text that does not end in a newline is a fragment.
-func parseDocker(b []byte) (Record, bool) {
-	var fields struct {
-		Log, Stream string
-		Time        time.Time
+// parseDocker parses a record of Docker's json-file driver. Text that does not end in a newline is a fragment. The
+// record is valid until the parser is used again.
+func parseDocker(parser *fastjson.Parser, b []byte) (Record, bool) {
+	fields, err := parser.ParseBytes(b)
+	if err != nil {
+		return Record{}, false
 	}
-	if json.Unmarshal(b, &fields) != nil || fields.Time.IsZero() {
+	var at time.Time
+	if at.UnmarshalText(fields.GetStringBytes("time")) != nil || at.IsZero() {
 		return Record{}, false
 	}
 
-	text, isComplete := bytes.CutSuffix([]byte(fields.Log), []byte("\n"))
-	return Record{Time: fields.Time, stream: fields.Stream, text: text, isOutput: true, partial: !isComplete}, true
+	stream := streamName(fields.GetStringBytes("stream"))
+	text, isComplete := bytes.CutSuffix(fields.GetStringBytes("log"), []byte("\n"))
+	return Record{Time: at, stream: stream, text: text, isOutput: true, partial: !isComplete}, true
+}
+
+// streamName converts the name of a stream to a string, without an allocation for the usual ones.
+func streamName(name []byte) string {
+	switch string(name) {
+	case "stdout":
+		return "stdout"
+	case "stderr":
+		return "stderr"
+	}
+	return string(name)
 }
 
 // parseCRI parses "TIME STREAM TAGS LINE". Tags are separated by colons. The first is F for a complete line or its last
@@ -148,7 +164,7 @@ func parseCRI(b []byte) (Record, bool) {
 	}
 
 	at, err := time.Parse(time.RFC3339Nano, string(timestamp))
-	return Record{Time: at, stream: string(stream), text: text, isOutput: true, partial: isPartial}, err == nil
+	return Record{Time: at, stream: streamName(stream), text: text, isOutput: true, partial: isPartial}, err == nil
 }
 
 // Sanitize converts a message into a single line, in place. It removes the trailing newline or NUL that some senders
