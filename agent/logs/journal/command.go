@@ -1,8 +1,6 @@
 package journal
 
 import (
-	"bufio"
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -25,13 +23,7 @@ import (
 // errJournalctlExited means that journalctl exited with status 0.
 var errJournalctlExited = errors.New("journalctl exited")
 
-// maxRecordSize limits the size of one JSON object from journalctl. Without --all, journalctl writes null for
-// fields over 4096 bytes, so even a message encoded as an array of numbers is much shorter than this.
-const maxRecordSize = 256 << 10
-
-// journalctl represents one journalctl process, which prints a JSON object for each record in the journal:
-//
-//	{"__CURSOR":"s=aa5d66...","_UID":"0","SYSLOG_IDENTIFIER":"postfix/smtpd","MESSAGE":"connect from ...",...}
+// journalctl represents one journalctl process, which prints the records of the journal.
 //
 // The caller receives from the records channel until that is closed, or until it calls stop.
 type journalctl struct {
@@ -143,25 +135,10 @@ func terminateOnCancel(ctx context.Context, pgid int, exited <-chan struct{}) {
 	}
 }
 
-// scanRecords reads one JSON object per line and calls yield for each until that returns false. It skips lines that are
-// not objects. An overlong or malformed line yields a record without a cursor, which the reader counts as damaged.
+// scanRecords calls yield for each record until that returns false. A malformed record has no cursor, and the reader
+// counts it as damaged.
 func scanRecords(in io.Reader, yield func(record.Record) bool) {
-	lines := bufio.NewReaderSize(in, maxRecordSize)
-	for {
-		line, err := lines.ReadSlice('\n')
-		isOverlong := err == bufio.ErrBufferFull
-		for err == bufio.ErrBufferFull { // discard all of an overlong line
-			line = nil
-			_, err = lines.ReadSlice('\n')
-		}
-		if err != nil {
-			return // any remaining data is an incomplete line
-		}
-		if !isOverlong && !bytes.HasPrefix(line, []byte("{")) {
-			continue // a notice such as "-- No entries --"
-		}
-
-		rec, _ := record.ParseJournal(line)
+	for rec := range record.ScanJournal(in) {
 		if !stream.ValidCursor(rec.Cursor) {
 			rec.Cursor = ""
 		}

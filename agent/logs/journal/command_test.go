@@ -15,7 +15,7 @@ func TestScanEntriesContinuesAfterMalformedLines(t *testing.T) {
 	in := "-- Boot 1 --\n" + // skipped
 		logtest.JournalJSON() + // valid, with SampleCursor
 		"{broken\n" + // malformed
-		"{" + strings.Repeat("x", 10<<20) + "\n" + // far longer than maxRecordSize
+		"{" + strings.Repeat("x", 10<<20) + "\n" + // far longer than the buffer
 		logtest.JournalJSON("__CURSOR", "a b") + // invalid cursor
 		logtest.JournalJSON("__CURSOR", "s=2") + // valid
 		`{"cut` // skipped

@@ -225,10 +225,11 @@ func (j *Input) newReader(out chan<- stream.Batch) *reader {
 	}
 }
 
-// commandLine returns the journalctl command line that selects the records of j, with the given options.
+// commandLine returns the journalctl command line that selects the records of j, with the given options. Unless these
+// name another, the output has the export format.
 func (j *Input) commandLine(options ...string) []string {
-	output := []string{"--no-pager", "--output=json", "--output-fields=" + record.JournalFields}
-	args := slices.Concat(j.opts.Command, options, output)
+	output := []string{"--no-pager", "--output=export", "--output-fields=" + record.JournalFields}
+	args := slices.Concat(j.opts.Command, output, options)
 	if j.opts.MailFacility { // journalctl cannot combine --unit with an alternative
 		args = append(args, "SYSLOG_FACILITY=2")
 		for _, field := range []string{"_SYSTEMD_UNIT=", "OBJECT_SYSTEMD_UNIT="} { // the latter for journald's notices

@@ -48,7 +48,8 @@ func (j *Input) ReadRange(since, until time.Time) (io.ReadCloser, error) {
 // rangeArgs returns the journalctl command line for ReadRange. It selects only records from root and the mail server
 // users, because other users can forge log lines.
 func (j *Input) rangeArgs(since, until time.Time) []string {
-	args := j.commandLine("--quiet", fmt.Sprintf("--since=@%d", since.Unix()), fmt.Sprintf("--until=@%d", until.Unix()))
+	args := j.commandLine("--quiet", "--output=json",
+		fmt.Sprintf("--since=@%d", since.Unix()), fmt.Sprintf("--until=@%d", until.Unix()))
 	for _, uid := range j.trustedUIDs() {
 		args = append(args, fmt.Sprintf("_UID=%d", uid))
 	}

@@ -14,9 +14,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/logs/logtest"
 	"github.com/mxshield/mxshield/agent/logs/oldlogs"
 	"github.com/mxshield/mxshield/agent/logs/reread"
-	"github.com/mxshield/mxshield/agent/logs/logtest"
 	"github.com/mxshield/mxshield/agent/logs/stream"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )

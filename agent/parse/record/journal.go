@@ -15,8 +15,8 @@ import (
 const JournalFields = "MESSAGE,SYSLOG_IDENTIFIER,SYSLOG_RAW,_COMM,_PID,SYSLOG_PID,_UID,_HOSTNAME," +
 	"CONTAINER_ID,CONTAINER_NAME,CONTAINER_PARTIAL_MESSAGE,PRIORITY,_STREAM_ID,_LINE_BREAK"
 
-// journalEntry is a line of journalctl -o json. Only journald can set the fields that start with an underscore. It does
-// not matter that encoding/json ignores the case of names, because journald accepts no lower-case letters in them.
+// journalEntry is an entry as journalctl prints it. Only journald can set the fields that start with an underscore. It
+// does not matter that encoding/json ignores the case of names, because journald accepts no lower-case letters.
 type journalEntry struct {
 	Cursor    field `json:"__CURSOR"`
 	Time      field `json:"__REALTIME_TIMESTAMP"`
@@ -88,37 +88,42 @@ func ParseJournal(b []byte) (Record, bool) {
 	if json.Unmarshal(b, &entry) != nil {
 		return Record{}, false
 	}
-	micros, err := strconv.ParseUint(string(entry.Time), 10, 53) // 53 bits reach the year 2255
+	return entry.record()
+}
+
+// record converts the entry to a Record, and reports whether it is one.
+func (e *journalEntry) record() (Record, bool) {
+	micros, err := strconv.ParseUint(string(e.Time), 10, 53) // 53 bits reach the year 2255
 	if err != nil {
 		return Record{}, false
 	}
 
-	record := Record{Time: time.UnixMicro(int64(micros)).UTC(), Cursor: string(entry.Cursor), UID: -1}
-	if uid, err := strconv.ParseUint(string(entry.UID), 10, 32); err == nil {
+	record := Record{Time: time.UnixMicro(int64(micros)).UTC(), Cursor: string(e.Cursor), UID: -1}
+	if uid, err := strconv.ParseUint(string(e.UID), 10, 32); err == nil {
 		record.UID = int64(uid)
 	}
 
 	// journald strips trailing spaces from a message but keeps the original in SYSLOG_RAW. The spaces are restored
 	// because they show whether a line was truncated.
-	raw := bytes.TrimRight(entry.Raw, "\r\n\x00")
+	raw := bytes.TrimRight(e.Raw, "\r\n\x00")
 	spaces := raw[len(bytes.TrimRight(raw, " ")):]
-	message := append(entry.Message, spaces...)
-	record.damaged = entry.Message == nil || len(message) > maxLineLen
+	message := append(e.Message, spaces...)
+	record.damaged = e.Message == nil || len(message) > maxLineLen
 
-	if len(entry.ContainerName) > 0 { // the output of a container
+	if len(e.ContainerName) > 0 { // the output of a container
 		record.text = message
 		record.isOutput = true
-		record.stream = string(entry.ContainerID) + " " + string(entry.Priority)
-		record.partial = string(entry.Partial) == "true"
-		record.container = string(entry.ContainerName)
-		record.fromEngine = string(entry.Command) == "dockerd" || string(entry.Command) == "conmon"
+		record.stream = string(e.ContainerID) + " " + string(e.Priority)
+		record.partial = string(e.Partial) == "true"
+		record.container = string(e.ContainerName)
+		record.fromEngine = string(e.Command) == "dockerd" || string(e.Command) == "conmon"
 		return record, true
 	}
 
-	header := entry.header(record.Time, len(message))
+	header := e.header(record.Time, len(message))
 	record.text = append(header, replaceControlChars(message)...)
-	record.stream = string(entry.Stream)
-	record.partial = string(entry.LineBreak) == "line-max"
+	record.stream = string(e.Stream)
+	record.partial = string(e.LineBreak) == "line-max"
 	record.damaged = record.damaged || record.partial // a client can choose where journald splits a long line
 	return record, true
 }

@@ -1,11 +1,12 @@
 // Package record converts the records of container engines and of the systemd journal into log lines. The agent, replay
 // and the log search all use it, so they see the same lines at the same times.
 //
-//	record.go       the formats, and the records of Docker and CRI
-//	journal.go      the records of journalctl
-//	decoder.go      Decoder, which joins the records of a line and drops the lines that cannot be trusted
-//	independent.go  the records that can be searched without decoding them
-//	timezone.go     ZoneDetector, which finds the time zone of timestamps that have none
+//	record.go          the formats, and the records of Docker and CRI
+//	journal.go         the records of journalctl
+//	journal_export.go  the stream of records from a running journalctl
+//	decoder.go         Decoder, which joins the records of a line and drops the lines that cannot be trusted
+//	independent.go     the records that can be searched without decoding them
+//	timezone.go        ZoneDetector, which finds the time zone of timestamps that have none
 package record
 
 import (
