@@ -143,6 +143,7 @@ func (j *Input) Run(ctx context.Context, checkpointData []byte, out chan<- strea
 		}
 	}
 
+	r.lastRead = r.checkpoint
 	r.delivered.Store(r.checkpoint)
 	var lagWatcher sync.WaitGroup
 	defer lagWatcher.Wait()
@@ -168,9 +169,10 @@ func (j *Input) Run(ctx context.Context, checkpointData []byte, out chan<- strea
 		isAboutCursor := strings.Contains(strings.ToLower(err.Error()), "cursor")
 		if r.recordCount > countBefore {
 			pause = j.opts.Backoff
-		} else if r.checkpoint.Cursor != "" && isAboutCursor {
+		} else if r.lastRead.Cursor != "" && isAboutCursor {
 			r.Log.Warn("journalctl rejected the saved cursor; resuming from its timestamp", "input", r.InputID,
-				"time", r.checkpoint.Timestamp(), "error", err)
+				"time", r.lastRead.Timestamp(), "error", err)
+			r.lastRead.Cursor = ""
 			r.checkpoint.Cursor = ""
 		} else {
 			r.readsAllBoots = false // a damaged file of an earlier boot must not hide new records
@@ -204,6 +206,7 @@ type reader struct {
 	decoder     *record.Decoder
 
 	checkpoint     stream.Checkpoint // position after the lines in the pending batch
+	lastRead       stream.Checkpoint // position after the last record, which may be within a line
 	ignoredRecords int               // number of records since the last batch that produced no log line
 	recordCount    uint64            // number of records received, over all runs of journalctl
 	delivered      atomic.Value      // the checkpoint as of the last flush, for watchLag
@@ -250,9 +253,9 @@ func (j *Input) commandLine(options ...string) []string {
 	return args
 }
 
-// args returns the journalctl command line that resumes at the checkpoint.
+// args returns the journalctl command line that resumes after the last record.
 func (r *reader) args() []string {
-	start := startOption(r.checkpoint)
+	start := startOption(r.lastRead)
 	if r.readsAllBoots {
 		return r.journal.commandLine(start)
 	}
@@ -364,8 +367,8 @@ func (r *reader) handleCaughtUp(c *journalctl) {
 // addRecord adds the line that a record completes to the batch, and moves the checkpoint past the record. A long line
 // of a container spans several records. A record without a cursor could not be parsed.
 func (r *reader) addRecord(ctx context.Context, rec record.Record) error {
-	if rec.Cursor != "" && sameRecord(rec.Cursor, r.checkpoint.Cursor) {
-		return nil // the record at the checkpoint's cursor has already been delivered
+	if rec.Cursor != "" && sameRecord(rec.Cursor, r.lastRead.Cursor) {
+		return nil // journalctl has been restarted at this record
 	}
 
 	r.recordCount++
@@ -388,11 +391,12 @@ func (r *reader) addRecord(ctx context.Context, rec record.Record) error {
 		r.Add(line.Text, zone)
 	}
 
+	r.lastRead.Cursor = rec.Cursor
+	r.lastRead.Time = rec.Time.UnixMicro()
 	if r.decoder.HasPending() {
 		return nil // the checkpoint must stay before an incomplete line
 	}
-	r.checkpoint.Cursor = rec.Cursor
-	r.checkpoint.Time = rec.Time.UnixMicro()
+	r.checkpoint = r.lastRead
 	if r.ignoredRecords >= stream.MaxBatchLines { // flush so that the checkpoint advances
 		return r.flush(ctx, stream.NotAtEnd)
 	}

@@ -299,6 +299,19 @@ exec sleep 1000`)
 	}
 }
 
+func TestRestartWithinLineRepeatsNoFragment(t *testing.T) {
+	fragment := func(cursor, text string, more ...any) string {
+		fields := append(more, "__CURSOR", cursor, "CONTAINER_NAME", "mail", "MESSAGE", text)
+		return "echo '" + strings.TrimSpace(logtest.JournalJSON(fields...)) + "'"
+	}
+	first := fragment("s=1", "postfix/smtpd[7]: one", "CONTAINER_PARTIAL_MESSAGE", "true")
+
+	// The run without --follow ends after the first fragment.
+	command := logtest.FakeCommand(t, first+`
+case "$*" in *--follow*) `+fragment("s=2", "two")+`; exec sleep 1000;; esac`)
+	wantMessages(logtest.Start(t, newFastInput(command), nil), "onetwo")
+}
+
 // The fake omits the record of an earlier boot with --follow, as systemd 252 does.
 func TestJournalReadsEarlierBoots(t *testing.T) {
 	printOld := "echo '" + logtest.JournalJSON("MESSAGE", "old", "__CURSOR", "s=1") + "'"
