@@ -123,6 +123,26 @@ func TestRotatedFindsNamingInLogrotateConfig(t *testing.T) {
 	}
 }
 
+func TestIsNumberedLog(t *testing.T) {
+	for _, tt := range []struct {
+		name, directives string
+		want             bool
+	}{
+		{"mail-587.log", "", true},
+		{"mail_2.log", "", true},
+		{"mail-587.log", "extension .log", true},
+		{"mail-31.log", "extension .log\ndateformat -%d", false},
+		{"mail.1.log", "", false},
+		{"mail-260131.log", "", false},
+		{"mail.log-31", "", false},
+	} {
+		root := writeTree(t, map[string]string{"logrotate.conf": "ROOT/log/mail.log {\n" + tt.directives + "\n}\n"})
+		if got := IsNumberedLog(tt.name, filepath.Join(root, "log/mail.log")); got != tt.want {
+			t.Errorf("with %q, IsNumberedLog(%q) = %t, want %t", tt.directives, tt.name, got, tt.want)
+		}
+	}
+}
+
 // Without a rule of logrotate, the files in a subdirectory may be those of another host.
 func TestRotatedIgnoresSubdirectoryWithoutLogrotateConfig(t *testing.T) {
 	root := writeTree(t, map[string]string{"log/mail.log": "x", "log/mx2/mail.log.1": "x"})

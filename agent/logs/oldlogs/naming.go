@@ -91,6 +91,18 @@ func mayBeCurrentLog(fileName, base string) bool {
 	return !hasDate && !numberBeforeText.MatchString(added)
 }
 
+// shortNumber matches an added text such as "-587.log", whose number is too short for a full date.
+var shortNumber = regexp.MustCompile(`^[-_]\d{1,5}\.[A-Za-z]\w*$`)
+
+// IsNumberedLog reports whether a file beside a log is another log whose name differs by a number, such as mail-587.log
+// beside mail.log. That is not so if logrotate's config gives such names to the rotated files of the log.
+func IsNumberedLog(fileName, log string) bool {
+	if !shortNumber.MatchString(addedText(fileName, filepath.Base(log))) {
+		return false
+	}
+	return !slices.ContainsFunc(configuredLocations(log), func(l Location) bool { return l.suffixOf(fileName) != "" })
+}
+
 // withoutOtherLogs returns the entries of the directory of l, except those that are named after a similar log. For
 // example, mail.info.1.gz is no file of the log mail if mail.info exists.
 func (l Location) withoutOtherLogs(entries []os.DirEntry) []os.DirEntry {

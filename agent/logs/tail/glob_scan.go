@@ -277,6 +277,9 @@ func (r *globRunner) isRotated(path string) bool {
 	dir, name := filepath.Split(path)
 	return slices.ContainsFunc(rotatedBases(name), func(base string) bool {
 		base = dir + base
+		if oldlogs.IsNumberedLog(name, base) {
+			return false
+		}
 		if r.files[base] != nil || r.checkpoints[fileIDPrefix+base] != nil {
 			return true
 		}

@@ -3,6 +3,7 @@ package tail
 import (
 	"context"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -526,6 +527,21 @@ func TestGlobRejectsInvalidPattern(t *testing.T) {
 		if err := NewGlob(pattern, GlobOptions{}).Run(context.Background(), nil, nil); err == nil {
 			t.Errorf("Run with the pattern %q succeeded, want an error", pattern)
 		}
+	}
+}
+
+func TestGlobFollowsNumberedLogBesideSimilarOne(t *testing.T) {
+	dir := t.TempDir()
+	for _, name := range []string{"mail.log", "mail-587.log", "mail-587.1.log", "mail.1.log", "mail-20260131.log"} {
+		logtest.AppendTo(t, filepath.Join(dir, name), "line of "+name+"\n")
+	}
+
+	r := startGlob(t, filepath.Join(dir, "*.log"))
+	r.waitFor("caught up", func() bool { return r.caughtUp })
+
+	got := slices.Sorted(maps.Keys(r.lines))
+	if want := []string{"mail-587.log", "mail.log"}; !slices.Equal(got, want) {
+		t.Errorf("read the files %q, want %q", got, want)
 	}
 }
 
