@@ -47,7 +47,8 @@ func writesRejectLog(mainLog directLog, path string) bool {
 // rejectLogBeside returns the name of Exim's reject log, given that of its main log. It returns "" for any other name.
 // The name may be a path, a pattern or an input ID.
 func rejectLogBeside(mainLog string) string {
-	i := strings.LastIndex(mainLog, "main")
+	masked := strings.ReplaceAll(mainLog, "domain", "______") // as in main-mydomain.log
+	i := strings.LastIndex(masked, "main")
 	if i < 0 {
 		return ""
 	}

@@ -73,3 +73,15 @@ func TestReadsRejectLog(t *testing.T) {
 		}
 	}
 }
+
+func TestRejectLogBesideMainLog(t *testing.T) {
+	for mainLog, want := range map[string]string{
+		"/var/log/exim_mainlog":           "/var/log/exim_rejectlog",
+		"/var/log/exim/main-mydomain.log": "/var/log/exim/reject-mydomain.log",
+		"/var/log/domains/exim.log":       "",
+	} {
+		if got := rejectLogBeside(mainLog); got != want {
+			t.Errorf("rejectLogBeside(%q) = %q, want %q", mainLog, got, want)
+		}
+	}
+}
