@@ -1,6 +1,7 @@
 package logsearch
 
 import (
+	"bytes"
 	"iter"
 	"maps"
 	"net/netip"
@@ -36,8 +37,9 @@ type selection struct {
 }
 
 type blockPart struct {
-	text     []byte
-	selected map[int]bool // by the offset of the line
+	preceding []byte // the text of the other part, if that comes first
+	text      []byte
+	selected  map[int]bool // by the offset of the line
 }
 
 // selectLines returns a block with the lines of b that can affect the result of a search, or nil if there are none.
@@ -52,7 +54,7 @@ func (p *pass) selectLines(b *reread.Block) *reread.Block {
 	sel := selection{
 		parser: p.parser,
 		block:  b,
-		parts:  [2]blockPart{{b.Preceding, map[int]bool{}}, {b.Text, map[int]bool{}}},
+		parts:  [2]blockPart{{nil, b.Preceding, map[int]bool{}}, {b.Preceding, b.Text, map[int]bool{}}},
 		ids:    map[uint64]bool{},
 	}
 	sel.addMatchingLines(p.relevant, p.wordSets)
@@ -151,8 +153,27 @@ func (sel *selection) add(part blockPart, lines iter.Seq2[int, []byte], isWanted
 		part.selected[offset] = true
 		sel.size += len(line) + 1
 		sel.needsAllLines = sel.size > maxSelectedBytes || progress.DependsOnUnrelatedLines(line)
+		if progress.Server == maillog.Exim && maillog.MayFollowOpenAddress(sel.linesBefore(part, offset)) {
+			sel.needsAllLines = true
+		}
 		for _, id := range progress.IDs() {
 			sel.addID(id)
+		}
+	}
+}
+
+// linesBefore yields the lines of the block that precede an offset in one of its parts, from the nearest one.
+func (sel *selection) linesBefore(part blockPart, offset int) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		for _, text := range [][]byte{part.text[:offset], part.preceding} {
+			for len(text) > 0 {
+				start := bytes.LastIndexByte(text[:len(text)-1], '\n') + 1
+				line, _ := sel.block.LineOf(text[start:])
+				if !yield(line) {
+					return
+				}
+				text = text[:start]
+			}
 		}
 	}
 }

@@ -261,9 +261,16 @@ func TestSearchInDockerRecordsFindsOnlyRealLines(t *testing.T) {
 }
 
 func TestSelectionKeepsForgedEximLinesUntrusted(t *testing.T) {
-	const log = "2026-12-23 10:12:00 cwd=/home/joe/x\n" +
-		"2026-12-23 10:12:01 1tPabc-000123-4X <= kim@firm.example H=out.firm.example [192.0.2.10] P=esmtps S=900\n"
-	checkSelection(t, log, writeLogInput(t, log), kimQuery())
+	const forged = "2026-12-23 10:12:01 1tPabc-000123-4X <= kim@firm.example H=out.firm.example [192.0.2.10] " +
+		"P=esmtps S=900\n"
+	for _, unfinished := range []string{
+		"2026-12-23 10:12:00 cwd=/home/joe/x\n",
+		"2026-12-23 10:12:00 1tPabb-000123-4X <= joe@ours.example U=joe P=local S=310 for \"a\nb\n",
+	} {
+		log := unfinished + forged
+		checkSelection(t, log, writeLogInput(t, log), kimQuery())
+		checkSelection(t, log, withTimestamps(writeLogInput(t, asDockerRecords(log))), kimQuery())
+	}
 }
 
 func TestSelectionKeepsRepeatedRejection(t *testing.T) {

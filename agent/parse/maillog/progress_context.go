@@ -2,6 +2,7 @@ package maillog
 
 import (
 	"bytes"
+	"iter"
 	"strings"
 	"sync"
 
@@ -71,6 +72,22 @@ func EndsInDeletionByID(text []byte) bool {
 	}
 	previousLine := textBefore(earlier[at:], "\n")
 	return hasSuffix(bytes.TrimRight(previousLine, "\r"), ": removed")
+}
+
+// MayFollowOpenAddress reports whether a line of Exim may continue an address in an earlier line; see exim_forgery.go.
+// earlier yields the lines before it, from the nearest one.
+func MayFollowOpenAddress(earlier iter.Seq[[]byte]) bool {
+	distance := 0
+	for line := range earlier {
+		mayBeOpen := bytes.Count(line, []byte(`"`))%2 == 1 || bytes.IndexByte(line, '\\') >= 0
+		if mayBeOpen && endsInQuotedText(line) {
+			return true
+		}
+		if distance += len(line) + 1; distance >= maxEximEntryLen {
+			break
+		}
+	}
+	return false
 }
 
 // DependsOnUnrelatedLines reports whether the event of a line can depend on lines that have none of its IDs.
