@@ -110,7 +110,8 @@ func (l *DNSLists) recheck(ctx context.Context, b *block.Entry, faulty wildcards
 	return result
 }
 
-// recheckDuty tells which blocks this node rechecks in one round.
+// recheckDuty tells which blocks this node rechecks in one round. A block is rechecked by the node that made it or,
+// while that is down, by the nodes with the same lists.
 type recheckDuty struct {
 	self       string
 	rechecking []string // peers that recheck their own blocks
