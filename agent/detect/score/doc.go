@@ -71,6 +71,9 @@
 //   - A block leaves at most 80 of the slowly decaying points. A lift leaves half of the points, at most 50.
 //   - For a known source, a pause of at least ten seconds restores one free repeat for every three seconds.
 //   - In the score of a network, a name counts once for all its sources, and a new login name counts double.
+//   - The history of offences is kept for 32,768 sources. Those with mail or logins are replaced last, and a source
+//     that loses its history keeps its points.
+//   - Four million rejected names are remembered. Then the half that has been unused for longest is forgotten.
 //   - A relay loses its exemption after 200 unknown recipients and an hour without a delivery.
 //   - An unknown recipient that the server accepts has credit until it bounces. It can keep the credit if the agent
 //     restarts, or if it is the only recipient and its first delivery attempt takes over 30 minutes.

@@ -52,7 +52,8 @@ func (a Assessment) String() string {
 	}[a]
 }
 
-// These limits are chosen, not measured.
+// These limits are chosen, not measured. Three valid recipients explain four offences, and each account that has logged
+// in explains ten.
 const (
 	minRecipientsPerOffence = 0.75 // a bot has 0.54 if 35% of its addresses exist
 	maxEarlierMessages      = 100  // earlier mail must not hide a large attack
