@@ -2,7 +2,7 @@
 
 // Command kernels runs the kernel-dependent tests on other kernel versions and on arm64. It unpacks Debian's kernels,
 // from 5.10 to the newest, into private root file systems (see scripts/lab; nothing is installed), boots each in QEMU,
-// and prints how many tests passed, failed and were skipped.
+// and prints how many tests passed, failed and were skipped. QEMU emulates igb, virtio_net and vmxnet3 NICs.
 //
 //	go run ./scripts/kernels [-kernels 5.10,6.1,arm64] [-run REGEXP] [-log-dir DIR]
 //

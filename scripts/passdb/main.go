@@ -4,8 +4,12 @@
 // and while it is down. TestRecordedPassdbLogs in agent/replay replays the recordings. Run it from the root of the
 // checkout with `make passdb-logs`. It needs root.
 //
-// Each scenario runs in its own lab, with Dovecot 2.3 and 2.4, and with auth_verbose off and on. The directory
-// databases has a txtar archive for each database, with these files:
+// Each scenario runs in its own lab, with Dovecot 2.3 and 2.4 beside Postfix, and with auth_verbose off and on. There
+// is one for each password driver that Debian ships. Users and bots log in over SMTP and IMAP, first while the database
+// works and then while it is down. Some scenarios have two databases, one of which breaks. The database servers are
+// real, except for the OAuth 2.0 server. Dovecot's penalty for repeated failures is off.
+//
+// The directory databases has a txtar archive for each database, with these files:
 //
 //	2.3, 2.4  the settings of that release of Dovecot; missing if the release lacks the driver
 //	start     a shell script that creates the accounts and starts the database
@@ -13,7 +17,10 @@
 //
 // The recordings of a scenario are in one compressed txtar archive, which zless shows. It has a file such as
 // "2.4/verbose/down" for each run and state of the database. Lines such as "# 198.18.1.1 smtp wrong-password" introduce
-// the clients, and the log follows.
+// the clients, and the log follows. The archives are in agent/replay/testdata/passdb.
+//
+// The test expects that no user is blocked, and that every bot is if a database has judged its logins. It lists the
+// cases in which both write the same lines.
 package main
 
 import (

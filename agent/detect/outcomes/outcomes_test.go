@@ -18,7 +18,8 @@
 //	search_*test.go    random clients and sites, for which the promises must hold
 //
 // `make test-slow` runs a selection. `make bench-score` runs all scenarios, and compares them with the last release.
-// `make sim` tries thousands of random clients.
+// `make sim` tries thousands of random clients: it runs 300 seeds of each search, and `make check` runs two. A failure
+// prints its seed, which `make sim SIM=1 SEEDS=17` repeats.
 package outcomes
 
 import (

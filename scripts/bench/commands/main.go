@@ -4,7 +4,7 @@
 // two sizes, with the programs in bin and with those of the latest release. It prints a Markdown table of the CPU time
 // and the peak memory, and fails if the two builds give different results.
 //
-// The command needs root, and runs in the top directory of the checkout.
+// The command needs root and the git history, and runs in the top directory of the checkout.
 package main
 
 import (

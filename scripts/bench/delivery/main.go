@@ -7,7 +7,7 @@
 // chosen at random from a seed, and have numbers. The busy situations have names: in them, legitimate mail alone fills
 // the server, which mxshield must not mistake for an attack. The expiry situations have names too, and run only if
 // -only selects them: their sender stays blocked for days, and its good mail must arrive before it expires. The
-// same goes for the retry situations, whose sender gives up early or retries rarely.
+// same goes for the retry situations, whose sender gives up early or retries rarely. They need a C compiler.
 //
 // `-only busy` selects the busy situations. One fails if a client is blocked, if mail is lost or duplicated, or if
 // mxshield delays over 2% of it.
