@@ -20,6 +20,10 @@ import (
 //
 // The agent passes in timestamped observations and gets warnings back. The detector cannot notice anything on a host
 // where the agent sees neither packets nor log lines.
+//
+// If the mail server logs no connections, as with Exim and Sendmail by default, the warning about a bypass takes at
+// least 15 minutes. With an open submission port, it needs a source that is blocked on all ports, unless Postfix's log
+// names that service.
 
 // These thresholds are chosen so that a quiet, correctly configured host raises no warning.
 const (
