@@ -5,7 +5,7 @@ type AccountNode struct {
 	Node string `json:"node"` // name of the node
 	// State is no_answer or too_old for a peer that has not taken part. Otherwise it is ok or truncated in a list.
 	// After a lock, it is locked, no_hook, unconfirmed, failed, used, pending, held or refused. After a clear, it is
-	// cleared, stays_locked, unlock_failed, pending or refused.
+	// cleared, stays_locked, unlock_failed, open, pending or refused.
 	State     string        `json:"state"`
 	Incidents []AccountCase `json:"incidents,omitempty"` // findings that need attention, without queue IDs
 }
@@ -21,6 +21,7 @@ const (
 	NodeHeld        = "held"         // it has too many incidents from its peers
 	NodeRefused     = "refused"      // it has suspended the origin, or rejects the name or the time
 	NodeCleared     = "cleared"      // it has no incident and no lock
+	NodeOpen        = "open"         // it may still have the incident of a program or a machine
 	NodeStaysLocked = "stays_locked" // it has closed the incident, but has no unlock_hook
 )
 

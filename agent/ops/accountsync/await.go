@@ -1,6 +1,7 @@
 package accountsync
 
 import (
+	"cmp"
 	"context"
 	"net/netip"
 	"slices"
@@ -37,6 +38,20 @@ func (s *Service) AwaitNodes(ctx context.Context, logins []string) []control.Acc
 			if node.State == control.NodeNoAnswer {
 				silent = append(silent, node.Node)
 			}
+		}
+	}
+	return nodes
+}
+
+// AwaitClearance is like AwaitNodes for the result of Clear. A program or a machine is cleared only on this node, so it
+// also reports the peers on which its incident may be open.
+func (s *Service) AwaitClearance(ctx context.Context, cleared Clearance) []control.AccountNode {
+	nodes := s.AwaitNodes(ctx, cleared.Logins)
+	for i := range nodes {
+		node := &nodes[i]
+		node.State = cmp.Or(node.State, control.NodeCleared)
+		if node.IsDone() && len(cleared.Local) > 0 && slices.Contains(cleared.Elsewhere, node.Node) {
+			node.State = control.NodeOpen
 		}
 	}
 	return nodes
