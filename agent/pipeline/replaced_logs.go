@@ -4,14 +4,18 @@ import (
 	"cmp"
 	"encoding/json"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/logs/discover"
 	"github.com/mxshield/mxshield/agent/logs/stream"
 )
 
 // This file keeps lines from counting twice if one log replaces another between two runs, as when the config names a
 // container's mail.log instead of its output. The checkpoint of one log means nothing in another, so the backlog of a
 // new log is skipped up to the time that the replaced logs had reached.
+//
+// The same applies if Exim's reject log is added, because it repeats lines of the main log.
 
 // logTimesKey is the state file key of logTimes.
 const logTimesKey = "log times"
@@ -70,21 +74,36 @@ func (p *Pipeline) recordLogTimeLocked(batch *stream.Batch, line []byte) {
 	p.logTimes.unsaved = true
 }
 
-// dropRepeatedLocked returns those lines of a batch that no replaced log has delivered.
+// repeatsUntil returns the time up to which other logs have delivered the lines of the input with the given ID. It
+// returns the zero time if the input continues from the previous run.
+func (t *logTimes) repeatsUntil(id string) time.Time {
+	if _, isContinued := t.previous[id]; isContinued {
+		return time.Time{}
+	}
+
+	until := t.Replaced
+	for other, reached := range t.previous {
+		if discover.ReadsRejectLog([]string{id}, strings.TrimPrefix(other, "file:")) {
+			until = stream.Later(until, reached)
+		}
+	}
+	return until
+}
+
+// dropRepeatedLocked returns those lines of a batch that no other log has delivered in an earlier run.
 func (p *Pipeline) dropRepeatedLocked(batch *stream.Batch, lines [][]byte) [][]byte {
-	replaced := p.logTimes.Replaced
-	_, isContinued := p.logTimes.previous[cmp.Or(batch.Parent, batch.Input)]
-	if replaced.IsZero() || isContinued || p.opts.Inputs.HasCaughtUp(batch.Input) {
+	until := p.logTimes.repeatsUntil(cmp.Or(batch.Parent, batch.Input))
+	if until.IsZero() || p.opts.Inputs.HasCaughtUp(batch.Input) {
 		return lines
 	}
 
 	// The zone of a file's old lines cannot be detected. A copy of a line has the zone of the original.
 	ref := batch.ReadTime
 	if ref.Location() == time.Local {
-		ref = ref.In(replaced.Location())
+		ref = ref.In(until.Location())
 	}
 	return slices.DeleteFunc(slices.Clone(lines), func(line []byte) bool {
 		at, ok := p.parser.Timestamp(line, ref)
-		return ok && !at.After(replaced)
+		return ok && !at.After(until)
 	})
 }

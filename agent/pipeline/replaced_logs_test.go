@@ -36,8 +36,18 @@ func TestLinesOfReplacedLogCountOnce(t *testing.T) {
 	firstEast := connect(now.Add(-3*time.Minute).In(east), time.Stamp)
 	secondEast := connect(now.Add(-2*time.Minute).In(east), time.Stamp)
 
+	reject := func(at time.Time) string {
+		return at.Format(time.DateTime) + " H=[192.0.2.7] F=<a@example.net> rejected RCPT <b@example.org>: " +
+			"Unrouteable address\n"
+	}
+	firstReject := reject(now.Add(-3 * time.Minute))
+	secondReject := reject(now.Add(-2 * time.Minute))
+
 	a, b, c := []string{"a"}, []string{"b"}, []string{"c"}
 	both := []string{"a", "b"}
+	mainLog := []string{"mainlog"}
+	eximLogs := []string{"mainlog", "rejectlog"}
+	otherRejectLog := []string{"mainlog", "other-rejectlog"}
 	for name, runs := range map[string][]logRun{
 		"replaced":          {{a, nil, first, 1}, {b, nil, first + second, 1}},
 		"replaced twice":    {{a, nil, first, 1}, {b, nil, first, 0}, {c, nil, first + second, 1}},
@@ -49,6 +59,13 @@ func TestLinesOfReplacedLogCountOnce(t *testing.T) {
 		"kept":              {{a, nil, first, 1}, {both, nil, third, 1}, {a, nil, second, 1}},
 		"old log not mail":  {{a, nil, strings.ReplaceAll(third, "postfix/smtpd", "cron"), 0}, {b, nil, first, 1}},
 		"old log had ended": {{a, nil, first, 1}, {b, nil, second + third, 2}},
+		"reject log added":  {{mainLog, nil, firstReject, 1}, {eximLogs, nil, firstReject + secondReject, 1}},
+		"other reject log":  {{mainLog, nil, secondReject, 1}, {otherRejectLog, nil, firstReject, 1}},
+		"reject log behind": {
+			{eximLogs, nil, firstReject, 1},
+			{[]string{"rejectlog", "mainlog"}, nil, reject(now.Add(-time.Minute)), 1},
+			{eximLogs, nil, secondReject, 1},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir() + "/"
