@@ -89,6 +89,18 @@ func TestRemediationMatchesSenderType(t *testing.T) {
 	}
 }
 
+// TestRemediationWithoutQueueIDs checks that no command is suggested that would delete nothing. An incident has no
+// queue IDs if a peer or an operator has opened it, even if the account has sent spam through this node.
+func TestRemediationWithoutQueueIDs(t *testing.T) {
+	var advice strings.Builder
+	collect := func(_, format string, args ...any) { fmt.Fprintf(&advice, format+"\n", args...) }
+
+	printRemediation(collect, "anna", &control.AccountCase{}, "postfix")
+
+	wantContains(t, "the advice", advice.String(), "search the queue")
+	wantLacks(t, "the advice", advice.String(), "accounts queue")
+}
+
 func TestAccountsShowLockState(t *testing.T) {
 	now := time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
 	for _, tt := range []struct{ state, summary, action string }{
