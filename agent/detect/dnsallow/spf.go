@@ -115,8 +115,8 @@ func (e *expander) expand(domain string) (Expansion, error) {
 	return out, nil
 }
 
-// reservedIPv6 has no mail servers of its own. It contains the IPv4-mapped addresses and those of NAT64, so one range in
-// it could stand for all of IPv4.
+// reservedIPv6 has no mail servers of its own. It contains the IPv4-mapped addresses and those of NAT64, so one range
+// in it could stand for all of IPv4.
 var reservedIPv6 = netip.MustParsePrefix("::/8")
 
 // usableRanges returns the ranges of set that are outside reservedIPv6.
