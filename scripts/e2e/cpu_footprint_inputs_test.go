@@ -35,8 +35,8 @@ type footprintInput struct {
 	attackers    int // number of attacks so far
 }
 
-// newFootprintInput creates the agent's host.
-func newFootprintInput(t *testing.T, name string) *footprintInput {
+// newFootprintInput creates the host for the agent in the directory programs.
+func newFootprintInput(t *testing.T, name, programs string) *footprintInput {
 	l, err := lab.New()
 	mustSucceed(t, err)
 	t.Cleanup(func() { l.Close() })
@@ -44,7 +44,7 @@ func newFootprintInput(t *testing.T, name string) *footprintInput {
 	mustSucceed(t, err)
 
 	r := newRigOnHost(t, top, 0, l.Dir(), "")
-	r.binDir = binDir + "/" // the slash makes the agent run as root: see prepareAgentUser
+	r.binDir = programs + "/" // the slash makes the agent run as root: see prepareAgentUser
 	r.serveTCP(":587", func(c net.Conn) { c.Close() })
 	mustSucceed(t, r.host.StartNXDomainResolver(t.Context(), netip.MustParseAddr("127.0.0.1")))
 	return &footprintInput{rig: r, inputName: name, format: syslogLine, attackPeriod: 140 * time.Millisecond}
@@ -83,7 +83,7 @@ func (r *rig) startWithLog(log string) {
 
 // startFileInput starts an agent that follows a log file.
 func startFileInput(t *testing.T) *footprintInput {
-	in := newFootprintInput(t, "file")
+	in := newFootprintInput(t, "file", binDir)
 
 	// The log has its own directory, because the agent would otherwise be woken by writes to its own files.
 	path := filepath.Join(t.TempDir(), "mail.log")
@@ -99,7 +99,7 @@ func startFileInput(t *testing.T) *footprintInput {
 
 // startSyslogInput starts an agent that listens on a syslog socket.
 func startSyslogInput(t *testing.T) *footprintInput {
-	in := newFootprintInput(t, "syslog")
+	in := newFootprintInput(t, "syslog", binDir)
 	mustSucceed(t, in.host.Sysctl("net/unix/max_dgram_qlen", "512")) // as systemd sets it
 	in.startWithLog("syslog: \"unixgram:" + in.dir + "/log\"")
 	in.useSocket(in.dir + "/log")
@@ -119,9 +119,9 @@ mount --bind /run/machine-id /etc/machine-id
 echo ready
 exec /lib/systemd/systemd-journald`
 
-// startJournalInput starts a systemd-journald, and an agent that follows its journal.
-func startJournalInput(t *testing.T) *footprintInput {
-	in := newFootprintInput(t, "journal")
+// startJournalInput starts a systemd-journald, and an agent from the directory programs that follows its journal.
+func startJournalInput(t *testing.T, name, programs string) *footprintInput {
+	in := newFootprintInput(t, name, programs)
 	in.attackPeriod = 600 * time.Millisecond // journald announces new records up to 500 ms late
 
 	journald := exec.Command("unshare", "--mount", "--propagation=private", "sh", "-c", privateJournaldScript)

@@ -25,13 +25,18 @@ const (
 )
 
 // TestCPUFootprint runs an agent with each kind of input on identical logs. It prints their resource usage and the time
-// that they take to block an attacker.
+// that they take to block an attacker. For comparison, the latest release also follows a journal, the default input.
 func TestCPUFootprint(t *testing.T) {
 	if os.Getenv("MXSHIELD_FOOTPRINT") == "" {
 		t.Skip("needs an idle machine (sudo make footprint bench-housekeeping)")
 	}
 
-	inputs := []*footprintInput{startFileInput(t), startSyslogInput(t), startJournalInput(t)}
+	inputs := []*footprintInput{
+		startFileInput(t),
+		startSyslogInput(t),
+		startJournalInput(t, "journal", binDir),
+		startJournalInput(t, "journal, latest release", requireRelease(t, previousRelease)),
+	}
 	time.Sleep(7 * time.Second) // let the startup work finish
 
 	usage := map[*footprintInput]string{}

@@ -4,6 +4,7 @@ package main
 
 import (
 	"bufio"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -56,13 +57,23 @@ func appendFile(path string, write func(io.Writer)) error {
 	return errors.Join(buffer.Flush(), f.Close())
 }
 
+// A recordFormat returns what a log file has for a line that was logged at the given time.
+type recordFormat func(line, timestamp string) string
+
+func plainRecord(line, _ string) string { return line }
+
+func dockerRecord(line, timestamp string) string {
+	text, _ := json.Marshal(line) // a string always has an encoding
+	return fmt.Sprintf(`{"log":%s,"stream":"stdout","time":%q}`+"\n", text, timestamp)
+}
+
 // writeOrdinaryMail writes a week of a site's log, until an hour ago. Each message takes 1.2 kB, with two logins.
-func writeOrdinaryMail(w io.Writer, messages int) {
+func writeOrdinaryMail(w io.Writer, messages int, record recordFormat) {
 	random := rand.New(rand.NewPCG(1, 1))
 	start := time.Now().Add(-time.Hour - week)
 	for n := range messages {
 		at := start.Add(week / time.Duration(messages) * time.Duration(n)).Format(time.RFC3339)
-		line := func(format string, args ...any) { fmt.Fprintf(w, at+" mx "+format+"\n", args...) }
+		line := func(format string, args ...any) { fmt.Fprint(w, record(fmt.Sprintf(at+" mx "+format+"\n", args...), at)) }
 		id := fmt.Sprintf("4B%08X", n)
 		firm := random.IntN(messages / 16)
 		user := random.IntN(messages / 32)

@@ -52,6 +52,7 @@ func runJob(ctx context.Context, j job) (measurements []measurement, err error) 
 	// Each list of steps has a new host.
 	hosts := [][]func(*site, context.Context) error{
 		{(*site).importBlocks},
+		{(*site).searchDockerLogs},
 		{
 			(*site).searchLogs, (*site).lookUpTickets, (*site).detectBots, (*site).listBlocks, (*site).readState,
 			(*site).useStoppedAgent, (*site).unblockAll,
@@ -115,7 +116,16 @@ func (s *site) importBlocks(ctx context.Context) error {
 
 // searchLogs starts the agent on a log with 200 bytes for each block, and looks up one of the site's users.
 func (s *site) searchLogs(ctx context.Context) error {
-	if err := appendFile(s.mailLog, func(w io.Writer) { writeOrdinaryMail(w, s.Blocks/6) }); err != nil {
+	return s.lookUpUser(ctx, fmt.Sprintf("`why USER`, %d MB of logs", s.Blocks/5000), plainRecord)
+}
+
+// searchDockerLogs is like searchLogs, with the same lines in the records of Docker's json-file driver.
+func (s *site) searchDockerLogs(ctx context.Context) error {
+	return s.lookUpUser(ctx, "`why USER`, Docker's JSON", dockerRecord)
+}
+
+func (s *site) lookUpUser(ctx context.Context, name string, record recordFormat) error {
+	if err := appendFile(s.mailLog, func(w io.Writer) { writeOrdinaryMail(w, s.Blocks/6, record) }); err != nil {
 		return err
 	}
 	if err := s.agent.Start(ctx, harness.VerifyLogRead); err != nil {
@@ -123,7 +133,7 @@ func (s *site) searchLogs(ctx context.Context) error {
 	}
 	s.awaitIdle(ctx)
 
-	return s.measure(ctx, fmt.Sprintf("`why USER`, %d MB of logs", s.Blocks/5000), func() (string, error) {
+	return s.measure(ctx, name, func() (string, error) {
 		var output struct{ Answer control.Answer }
 		err := s.decode(&output, "why", lookupUser)
 		if output.Answer.Passed == nil {
