@@ -1,6 +1,8 @@
 package accountsync_test
 
 import (
+	"fmt"
+	"slices"
 	"testing"
 	"time"
 )
@@ -116,6 +118,63 @@ func TestSecondTheftThatIsReadLateLocks(t *testing.T) {
 		mx2.readLog()
 		s.settle()
 		s.wantLocked(anna, "mx1", "mx2")
+	})
+}
+
+// The agent reads the first theft, and the mail after the clear, before it learns of that clear.
+func TestMailAfterMissedClearIsJudgedAlone(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		name       string
+		firstTheft int // number of further messages
+		afterClear func(n *node)
+		wantLocked []string
+	}{
+		{"second theft", 0, func(n *node) { n.sendSpam(anna) }, []string{"mx1", "mx2"}},
+		{"more mail than is held", 10_000, func(n *node) { n.sendSpam(anna) }, []string{"mx1", "mx2"}},
+		{"owner", 0, func(n *node) {
+			for i := range 8 {
+				n.deliverAt(n.now(), n.submit(n.now(), anna, ownersClient, fmt.Sprintf("friend%d@example.net", i)))
+			}
+		}, nil},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			runClearWhileAgentIsDown(t, func(s *site, mx2 *node, queued []message) {
+				for range tt.firstTheft {
+					beforeClear := mx2.now().Add(-6 * time.Minute)
+					queued = append(queued, mx2.submit(beforeClear, anna, "198.18.100.9", "r1@example.net"))
+				}
+				mx2.deliver(queued)
+				tt.afterClear(mx2)
+				s.advance(time.Hour)
+
+				mx2.start()
+				mx2.readLog()
+				s.settle()
+				s.advance(time.Minute)
+				s.wantLocked(anna, tt.wantLocked...)
+			})
+		})
+	}
+}
+
+func TestTheftThatIsReadLateHasAllQueueIDs(t *testing.T) {
+	t.Parallel()
+	runSite(t, twoNodes, func(t *testing.T, s *site) {
+		mx2 := s.nodes[1]
+		mx2.learnUsualMail(ownersClient, anna)
+		mx2.stop()
+		spam := mx2.submitSpam(anna, 2*spamMessages)
+		mx2.deliver(spam)
+		s.advance(time.Hour)
+
+		mx2.start()
+		s.settle()
+		s.wantLocked(anna, "mx1", "mx2")
+		last := spam[len(spam)-1].queueID
+		if incident := mx2.incident(anna); incident == nil || !slices.Contains(incident.Queue, last) {
+			t.Errorf("incident = %+v, want one with the queue ID %s", incident, last)
+		}
 	})
 }
 
