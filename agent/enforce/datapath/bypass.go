@@ -27,9 +27,6 @@ import (
 
 // These thresholds are chosen so that a quiet, correctly configured host raises no warning.
 const (
-	// inFlightGrace is the time after a block during which a new session of the source is not reported as bypassing the
-	// block, because its TCP handshake may have started earlier.
-	inFlightGrace = 10 * time.Second
 	// minBypassSources is the number of blocked sources that must get through to raise a warning.
 	minBypassSources = 3
 	// maxBypassSources limits the sources that are remembered. More would not change the warning.
@@ -64,14 +61,9 @@ type inputStats struct {
 	lastLine, lastRecognized time.Time
 }
 
-// ObserveSession records a session of a blocked source. at is the session's log timestamp, and blockedSince is the time
-// at which the kernel started to drop the source's packets. describePath explains how the packets appear to arrive.
-// A session that may have been in flight when the block began is ignored.
-func (d *BypassDetector) ObserveSession(source netip.Addr, at, blockedSince time.Time, describePath func() string) {
-	if at.Sub(blockedSince) < inFlightGrace {
-		return
-	}
-
+// ObserveSession records a session of a blocked source that the filter should have prevented. at is the session's log
+// timestamp. describePath explains how the packets appear to arrive.
+func (d *BypassDetector) ObserveSession(source netip.Addr, at time.Time, describePath func() string) {
 	d.expireBypasses(at)
 	i := slices.IndexFunc(d.bypasses, func(b bypass) bool { return b.source == source })
 	if i >= 0 {

@@ -27,15 +27,9 @@ func checkWarning(t *testing.T, d *BypassDetector, now time.Time, key, text stri
 // One blocked source that gets through may be an old session or clock skew. Three indicate a real bypass.
 func TestWarnsWhenThreeBlockedSourcesGetThrough(t *testing.T) {
 	var d BypassDetector
-	blockedAt := t0
 	observeSession := func(source string, sinceBlock time.Duration) {
 		describePath := func() string { return "eth1 is not protected" }
-		d.ObserveSession(netip.MustParseAddr(source), blockedAt.Add(sinceBlock), blockedAt, describePath)
-	}
-
-	observeSession("198.18.0.1", inFlightGrace-time.Second)
-	if n := len(d.bypasses); n != 0 {
-		t.Errorf("%d bypasses are recorded after a session that was already in flight, want 0", n)
+		d.ObserveSession(netip.MustParseAddr(source), t0.Add(sinceBlock), describePath)
 	}
 
 	// Two sources raise no warning, however many sessions they have.
@@ -150,10 +144,9 @@ func TestStallEscalatesFromReattachToModeSwitch(t *testing.T) {
 	h.passMinute(t, "the stall continues", stalled, SwitchAttachMode)
 
 	// The stall explains the blocked sources that got through, so they raise no separate warning.
-	blockedAt := h.now.Add(-time.Hour)
 	for i := range byte(minBypassSources) {
 		source := netip.AddrFrom4([4]byte{198, 18, 0, i})
-		h.ObserveSession(source, h.now, blockedAt, func() string { return "a proxy" })
+		h.ObserveSession(source, h.now, func() string { return "a proxy" })
 	}
 	checkWarning(t, d, h.now, "passed", "")
 	h.passMinute(t, "the stall ends", recovering, NoRemedy)

@@ -100,6 +100,11 @@ func (s *SelfCheck) ObserveSession(e *maillog.Event, inTrial bool, now time.Time
 	if activated := *s.attachment.activatedAt.Load(); activated.After(blockedSince) {
 		blockedSince = activated
 	}
+	if e.Time.Sub(blockedSince) < inFlightGrace {
+		return
+	}
+
+	// These checks query the kernel, so they come last.
 	if isGuess && !s.isUnexplainedGuess(e.Time, blockedSince, &decision) {
 		return
 	}
@@ -108,9 +113,13 @@ func (s *SelfCheck) ObserveSession(e *maillog.Event, inTrial bool, now time.Time
 		return
 	}
 	s.withLock(func() {
-		s.detector.ObserveSession(e.Source, e.Time, blockedSince, func() string { return s.describePath(e.Source) })
+		s.detector.ObserveSession(e.Source, e.Time, func() string { return s.describePath(e.Source) })
 	})
 }
+
+// inFlightGrace is the time after a block during which a new session of the source is not reported as bypassing the
+// block, because its TCP handshake may have started earlier.
+const inFlightGrace = 10 * time.Second
 
 // guessGrace is the time after a block in which the mail server may still reject commands that it has received before.
 // Exim works through pipelined recipients even after the client has left, and each callout can take seconds.

@@ -46,6 +46,7 @@ func TestWarnsWhenBlockedSourcesKeepGuessing(t *testing.T) {
 			hasSubmission: true, extendedAfter: time.Hour, want: true,
 		},
 		{name: "a connection", event: connect, after: time.Minute, want: true},
+		{name: "a connection in flight", event: connect},
 		{name: "a connection to an open port", event: connect, after: time.Minute, hasSubmission: true},
 		{name: "a connection as its port closes", event: connect, after: time.Minute, extendedAfter: time.Minute},
 		{name: "OpenSMTPD", event: connectTo(maillog.OpenSMTPD), after: time.Minute, hasSubmission: true},
