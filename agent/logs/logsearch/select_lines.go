@@ -39,7 +39,14 @@ type selection struct {
 type blockPart struct {
 	preceding []byte // the text of the other part, if that comes first
 	text      []byte
-	selected  map[int]bool // by the offset of the line
+
+	// These sets hold the offsets of lines.
+	selected map[int]bool
+	checked  map[int]bool // the lines of Exim that are known to continue no address
+}
+
+func newBlockPart(preceding, text []byte) blockPart {
+	return blockPart{preceding: preceding, text: text, selected: map[int]bool{}, checked: map[int]bool{}}
 }
 
 // selectLines returns a block with the lines of b that can affect the result of a search, or nil if there are none.
@@ -54,7 +61,7 @@ func (p *pass) selectLines(b *reread.Block) *reread.Block {
 	sel := selection{
 		parser: p.parser,
 		block:  b,
-		parts:  [2]blockPart{{nil, b.Preceding, map[int]bool{}}, {b.Preceding, b.Text, map[int]bool{}}},
+		parts:  [2]blockPart{newBlockPart(nil, b.Preceding), newBlockPart(b.Preceding, b.Text)},
 		ids:    map[uint64]bool{},
 	}
 	sel.addMatchingLines(p.relevant, p.wordSets)
@@ -153,7 +160,7 @@ func (sel *selection) add(part blockPart, lines iter.Seq2[int, []byte], isWanted
 		part.selected[offset] = true
 		sel.size += len(line) + 1
 		sel.needsAllLines = sel.size > maxSelectedBytes || progress.DependsOnUnrelatedLines(line)
-		if progress.Server == maillog.Exim && maillog.MayFollowOpenAddress(sel.linesBefore(part, offset)) {
+		if progress.Server == maillog.Exim && sel.mayContinueAddress(part, offset) {
 			sel.needsAllLines = true
 		}
 		for _, id := range progress.IDs() {
@@ -162,14 +169,25 @@ func (sel *selection) add(part blockPart, lines iter.Seq2[int, []byte], isWanted
 	}
 }
 
-// linesBefore yields the lines of the block that precede an offset in one of its parts, from the nearest one.
+// mayContinueAddress reports whether Exim's line at an offset may continue an address in an earlier line.
+func (sel *selection) mayContinueAddress(part blockPart, offset int) bool {
+	if maillog.MayFollowOpenAddress(sel.linesBefore(part, offset)) {
+		return true
+	}
+	part.checked[offset] = true
+	return false
+}
+
+// linesBefore yields the lines of the block that precede an offset in one of its parts, from the nearest one. It ends
+// with the first checked line, because an address that cannot reach that line cannot reach a later one.
 func (sel *selection) linesBefore(part blockPart, offset int) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
-		for _, text := range [][]byte{part.text[:offset], part.preceding} {
+		for i, text := range [][]byte{part.text[:offset], part.preceding} {
+			isOwnPart := i == 0
 			for len(text) > 0 {
 				start := bytes.LastIndexByte(text[:len(text)-1], '\n') + 1
 				line, _ := sel.block.LineOf(text[start:])
-				if !yield(line) {
+				if !yield(line) || isOwnPart && part.checked[start] {
 					return
 				}
 				text = text[:start]

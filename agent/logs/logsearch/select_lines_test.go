@@ -273,6 +273,25 @@ func TestSelectionKeepsForgedEximLinesUntrusted(t *testing.T) {
 	}
 }
 
+func TestCheckForOpenAddressEndsAtCheckedLine(t *testing.T) {
+	const text = "one\ntwo\nthree\nfour\n"
+	sel := selection{block: &reread.Block{}}
+	part := newBlockPart([]byte("zero\n"), []byte(text))
+	linesBeforeLast := func() string {
+		return fmt.Sprintf("%s", slices.Collect(sel.linesBefore(part, strings.Index(text, "four"))))
+	}
+
+	if got, want := linesBeforeLast(), "[three two one zero]"; got != want {
+		t.Errorf("the lines to check are %s, want %s", got, want)
+	}
+
+	// The checked line may itself end within an address.
+	sel.mayContinueAddress(part, strings.Index(text, "two"))
+	if got, want := linesBeforeLast(), "[three two]"; got != want {
+		t.Errorf("after the check of the second line, the lines to check are %s, want %s", got, want)
+	}
+}
+
 func TestSelectionKeepsRepeatedRejection(t *testing.T) {
 	rejection := strings.Replace(postfixDenied, "Access denied", "User unknown", 1)
 	log := stamp(rejection+"last message repeated 2 times\n", 1)
