@@ -178,6 +178,24 @@ func TestTheftThatIsReadLateHasAllQueueIDs(t *testing.T) {
 	})
 }
 
+// The score of a theft must decay only once for the time since then.
+func TestTheftBeforeFirstStartLocks(t *testing.T) {
+	t.Parallel()
+	runSite(t, twoNodes, func(t *testing.T, s *site) {
+		mx2 := s.nodes[1]
+		mx2.learnUsualMail(ownersClient, anna)
+		mx2.stop()
+		mx2.sendSpam(anna)
+		s.advance(2 * day)
+
+		mx2.firstStart = mx2.now()
+		mx2.start()
+		s.settle()
+		s.advance(time.Minute)
+		s.wantLocked(anna, "mx1", "mx2")
+	})
+}
+
 func TestNodeThatReachesNobodyLocksUntilItLearnsOfClear(t *testing.T) {
 	t.Parallel()
 	runClearWhileAgentIsDown(t, func(s *site, mx2 *node, queued []message) {
