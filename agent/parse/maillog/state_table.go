@@ -3,6 +3,7 @@ package maillog
 import (
 	"bytes"
 	"encoding/json"
+	"maps"
 	"math"
 	"time"
 
@@ -19,7 +20,15 @@ import (
 // A value may be changed only through a pointer that Get, Touch or row.use has returned since the last save.
 type table[K comparable, V any] struct {
 	recent.LRU[K, row[V]]
-	encodedRows int // number of rows that were ever encoded
+	encodedRows int                // number of rows that were ever encoded
+	parts       map[int]joinedPart // as of the last save, by number
+}
+
+// A joinedPart is the record of a part. Only the newest part gains rows, so any other one is unchanged for as long as it
+// has the same number of them.
+type joinedPart struct {
+	text []byte
+	rows int
 }
 
 const (
@@ -38,6 +47,11 @@ type encodedRow struct {
 	text      []byte
 	part      int
 	expiresAt int64
+}
+
+// isSavedAt reports whether a save at the given time includes the row, which may be nil.
+func (e *encodedRow) isSavedAt(now time.Time) bool {
+	return e != nil && e.text != nil && now.Unix() <= e.expiresAt
 }
 
 // A savedRow is the stored form of a row.
@@ -89,7 +103,22 @@ func (t *table[K, V]) deleteFunc(del func(K, V) bool) {
 
 // encode implements savedTable.
 func (t *table[K, V]) encode(now time.Time, lifetime time.Duration) map[int][]byte {
-	lines := map[int][][]byte{}
+	rowCounts := t.encodeRows(now, lifetime)
+	maps.DeleteFunc(t.parts, func(number int, part joinedPart) bool { return part.rows != rowCounts[number] })
+	if len(t.parts) < len(rowCounts) {
+		t.joinMissingParts(now)
+	}
+
+	records := make(map[int][]byte, len(t.parts))
+	for number, part := range t.parts {
+		records[number] = part.text
+	}
+	return records
+}
+
+// encodeRows encodes the rows that may have changed, and returns the number of rows to save in each part.
+func (t *table[K, V]) encodeRows(now time.Time, lifetime time.Duration) map[int]int {
+	rowCounts := map[int]int{}
 	excess := t.Len() - maxSavedRows
 	for key, r := range t.All() {
 		if excess > 0 {
@@ -106,22 +135,39 @@ func (t *table[K, V]) encode(now time.Time, lifetime time.Duration) map[int][]by
 			text, _ := json.Marshal(saved) // fails only for a time beyond the year 9999, whose row is then omitted
 			r.encoded = t.addToPart(text, saved.ExpiresAt)
 		}
-		if r.encoded.text != nil && now.Unix() <= r.encoded.expiresAt {
+		if r.encoded.isSavedAt(now) {
+			rowCounts[r.encoded.part]++
+		}
+	}
+	return rowCounts
+}
+
+// joinMissingParts adds the records that t.parts lacks. It must follow encodeRows.
+func (t *table[K, V]) joinMissingParts(now time.Time) {
+	lines := map[int][][]byte{}
+	for _, r := range t.All() {
+		if !r.encoded.isSavedAt(now) {
+			continue
+		}
+		if _, isJoined := t.parts[r.encoded.part]; !isJoined {
 			lines[r.encoded.part] = append(lines[r.encoded.part], r.encoded.text)
 		}
 	}
 
-	parts := map[int][]byte{}
-	for number, texts := range lines {
-		parts[number] = bytes.Join(texts, []byte("\n"))
+	if t.parts == nil {
+		t.parts = map[int]joinedPart{}
 	}
-	return parts
+	for number, texts := range lines {
+		t.parts[number] = joinedPart{bytes.Join(texts, []byte("\n")), len(texts)}
+	}
 }
 
 // addToPart assigns the text of a row to the newest part.
 func (t *table[K, V]) addToPart(text []byte, expiresAt int64) *encodedRow {
 	t.encodedRows++
-	return &encodedRow{text: text, part: t.encodedRows / rowsPerPart, expiresAt: expiresAt}
+	number := t.encodedRows / rowsPerPart
+	delete(t.parts, number)
+	return &encodedRow{text: text, part: number, expiresAt: expiresAt}
 }
 
 // decode implements savedTable.
