@@ -9,11 +9,13 @@ package main
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
 	"os/signal"
 	"path/filepath"
+	"sync"
 	"syscall"
 
 	"github.com/mxshield/mxshield/scripts/internal/harness"
@@ -58,22 +60,27 @@ func run(ctx context.Context) error {
 		return err
 	}
 
-	// The jobs run one after another, so that they do not compete for the processors.
 	var current, release series
-	for _, step := range []struct {
-		job    job
-		result *[]measurement
-	}{
-		{job{releaseDir, *blockCount / sizeFactor}, &release.small},
-		{job{currentDir, *blockCount / sizeFactor}, &current.small},
-		{job{releaseDir, *blockCount}, &release.large},
-		{job{currentDir, *blockCount}, &current.large},
-	} {
-		fmt.Fprintf(os.Stderr, "Measuring %s with %d blocks.\n", step.job.BinDir, step.job.Blocks)
-		*step.result, err = harness.RunIsolated[[]measurement](ctx, step.job)
-		if err != nil {
-			return err
-		}
+	current.small, release.small, err = runPair(ctx, currentDir, releaseDir, *blockCount/sizeFactor)
+	if err != nil {
+		return err
+	}
+	current.large, release.large, err = runPair(ctx, currentDir, releaseDir, *blockCount)
+	if err != nil {
+		return err
 	}
 	return report(os.Stdout, current, release)
+}
+
+// runPair runs the jobs of both builds at the same time. The speed of a virtual machine can change by a factor of two
+// within minutes, so the CPU times of consecutive jobs cannot be compared.
+func runPair(ctx context.Context, currentDir, releaseDir string, blocks int) (current, release []measurement, _ error) {
+	fmt.Fprintf(os.Stderr, "Measuring both builds with %d blocks.\n", blocks)
+
+	var releaseJob sync.WaitGroup
+	var releaseErr error
+	releaseJob.Go(func() { release, releaseErr = harness.RunIsolated[[]measurement](ctx, job{releaseDir, blocks}) })
+	current, err := harness.RunIsolated[[]measurement](ctx, job{currentDir, blocks})
+	releaseJob.Wait()
+	return current, release, errors.Join(err, releaseErr)
 }
