@@ -73,7 +73,9 @@ func writeOrdinaryMail(w io.Writer, messages int, record recordFormat) {
 	start := time.Now().Add(-time.Hour - week)
 	for n := range messages {
 		at := start.Add(week / time.Duration(messages) * time.Duration(n)).Format(time.RFC3339)
-		line := func(format string, args ...any) { fmt.Fprint(w, record(fmt.Sprintf(at+" mx "+format+"\n", args...), at)) }
+		line := func(format string, args ...any) {
+			fmt.Fprint(w, record(fmt.Sprintf(at+" mx "+format+"\n", args...), at))
+		}
 		id := fmt.Sprintf("4B%08X", n)
 		firm := random.IntN(messages / 16)
 		user := random.IntN(messages / 32)
