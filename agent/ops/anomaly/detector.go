@@ -257,8 +257,8 @@ func (d *Detector) scoreNetwork(a *account, now uint32, novelty networkNovelty) 
 // scoreDeliveryResult updates the account's delivery failure score with the result for one recipient. Only mail to new
 // recipients is scored. Mail to known recipients serves to find the domains that reject everybody's mail.
 func (d *Detector) scoreDeliveryResult(key uint64, a *account, out *maillog.Outgoing, now uint32) {
-	if out.Result == maillog.Deferred || out.Result == maillog.HostRejected {
-		return // neither result indicates whether the recipient exists
+	if !isFinal(out) {
+		return
 	}
 
 	failed := isDeliveryFailure(out)
@@ -277,6 +277,11 @@ func (d *Detector) scoreDeliveryResult(key uint64, a *account, out *maillog.Outg
 		}
 	}
 	d.scoreSignal(a.sender, sigDeliveryFailure, failed)
+}
+
+// isFinal reports whether a delivery result indicates whether the recipient exists.
+func isFinal(out *maillog.Outgoing) bool {
+	return out.Result != maillog.Deferred && out.Result != maillog.HostRejected
 }
 
 func isDeliveryFailure(out *maillog.Outgoing) bool {

@@ -59,7 +59,7 @@ func (m *AccountMonitor) releaseMail(now time.Time) {
 
 // observeHeldMail passes a held result to the anomaly detector, which keeps any alarm for reportUpdatedAlarms.
 func (m *AccountMonitor) observeHeldMail(mail *maillog.Outgoing) {
-	if !m.precedesClear(mail) {
+	if !m.applyClearToMail(mail) {
 		m.opts.Anomalies.ObserveDelivery(mail)
 	}
 }

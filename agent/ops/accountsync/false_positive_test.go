@@ -1,0 +1,95 @@
+package accountsync_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/ops/accountsync"
+)
+
+// submitMailing submits the owner's message to each member of a list. One in five will bounce.
+func (n *node) submitMailing(list string, members int) (queued []message) {
+	for i := range members {
+		m := n.submit(n.now(), anna, ownersClient, fmt.Sprintf("%s%d@example.net", list, i))
+		m.bounces = i%5 == 0
+		queued = append(queued, m)
+	}
+	return queued
+}
+
+// The operator confirms a mailing as the owner's. It must join the baseline whole, even if the node reads a part of it
+// after the clear. A thief's mail must still lock the account, and must not join the baseline after `--fixed`.
+func TestMailBeforeClearJoinsBaselineOnlyIfOwnerSentIt(t *testing.T) {
+	t.Parallel()
+	const members = 1000
+
+	timings := []struct {
+		name string
+		run  func(s *site, mx2 *node, mailing []message, clear func())
+	}{
+		{"delivered before the clear", func(s *site, mx2 *node, mailing []message, clear func()) {
+			mx2.deliver(mailing)
+			s.settle()
+			clear()
+		}},
+		{"partly queued at the clear", func(s *site, mx2 *node, mailing []message, clear func()) {
+			mx2.deliver(mailing[:members/10])
+			s.settle()
+			clear()
+			mx2.deliver(mailing[members/10:])
+		}},
+		{"read before the clear is known", func(_ *site, mx2 *node, mailing []message, clear func()) {
+			mx2.stop()
+			mx2.deliver(mailing)
+			clear()
+			mx2.start()
+			mx2.readLog()
+		}},
+		{"read after the clear is known", func(s *site, mx2 *node, mailing []message, clear func()) {
+			mx2.stop()
+			clear()
+			mx2.start()
+			s.settle()
+			s.advance(time.Minute)
+			mx2.deliver(mailing)
+		}},
+	}
+
+	for _, timing := range timings {
+		for _, tt := range []struct {
+			name       string
+			verdict    accountsync.Verdict
+			next       func(mx2 *node)
+			wantLocked []string
+		}{
+			{"same list", falsePositive, func(n *node) { n.deliver(n.submitMailing("member", members)) }, nil},
+			{"other list", falsePositive, func(n *node) { n.deliver(n.submitMailing("guest", members)) }, nil},
+			{"theft", falsePositive, func(n *node) { n.deliver(n.submitSpam(anna, members)) }, []string{"mx1", "mx2"}},
+			{"fixed", fixed, func(n *node) { n.deliver(n.submitMailing("guest", members)) }, []string{"mx1", "mx2"}},
+		} {
+			t.Run(timing.name+"/"+tt.name, func(t *testing.T) {
+				runSite(t, twoNodes, func(_ *testing.T, s *site) {
+					mx1, mx2 := s.nodes[0], s.nodes[1]
+					mx2.learnUsualMail(ownersClient, anna)
+
+					timing.run(s, mx2, mx2.submitMailing("member", members), func() {
+						mx1.lock(anna)
+						s.settle()
+						s.advance(time.Minute)
+						mx1.clear(anna, tt.verdict)
+						s.settle()
+						s.advance(time.Minute)
+					})
+					s.settle()
+					s.advance(2 * time.Hour)
+					s.wantLocked(anna)
+
+					tt.next(mx2)
+					s.settle()
+					s.wantLocked(anna, tt.wantLocked...)
+				})
+			})
+		}
+	}
+}
