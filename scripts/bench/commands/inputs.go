@@ -17,9 +17,12 @@ import (
 // This file generates the logs and the lists of blocks.
 
 const (
-	week       = 7 * 24 * time.Hour
-	spamtrap   = "trap@example.org"
-	lookupUser = "user1@example.org"
+	week     = 7 * 24 * time.Hour
+	spamtrap = "trap@example.org"
+
+	// lookupUser sends only the first message of the log, so that both builds must search all of it. After a match, a
+	// search ends within 1.5 seconds, however little it has read.
+	lookupUser = "first@example.org"
 )
 
 // These tickets are about the log of writeOrdinaryMail. It has some mail from firm7.example and from the two users, but
@@ -88,6 +91,9 @@ func writeOrdinaryMail(w io.Writer, messages int, record recordFormat) {
 		if n%10 == 0 {
 			author := n / 10 % (messages / 32)
 			from = fmt.Sprintf("user%d@example.org", author)
+			if n == 0 {
+				from = lookupUser
+			}
 			client = "unknown[" + home(author) + "]"
 			smtpd = fmt.Sprintf("postfix/submission/smtpd[%d]:", 900+n%90)
 			login = ", sasl_method=PLAIN, sasl_username=" + from

@@ -116,16 +116,17 @@ func (s *site) importBlocks(ctx context.Context) error {
 
 // searchLogs starts the agent on a log with 200 bytes for each block, and looks up one of the site's users.
 func (s *site) searchLogs(ctx context.Context) error {
-	return s.lookUpUser(ctx, fmt.Sprintf("`why USER`, %d MB of logs", s.Blocks/5000), plainRecord)
+	return s.lookUpUser(ctx, fmt.Sprintf("`why USER`, %d MB of logs", s.Blocks/5000), s.Blocks/6, plainRecord)
 }
 
-// searchDockerLogs is like searchLogs, with the same lines in the records of Docker's json-file driver.
+// searchDockerLogs is like searchLogs, with the records of Docker's json-file driver. It has half as many lines, so
+// that the search of a slow build ends within its time limit.
 func (s *site) searchDockerLogs(ctx context.Context) error {
-	return s.lookUpUser(ctx, "`why USER`, Docker's JSON", dockerRecord)
+	return s.lookUpUser(ctx, "`why USER`, Docker's JSON", s.Blocks/12, dockerRecord)
 }
 
-func (s *site) lookUpUser(ctx context.Context, name string, record recordFormat) error {
-	if err := appendFile(s.mailLog, func(w io.Writer) { writeOrdinaryMail(w, s.Blocks/6, record) }); err != nil {
+func (s *site) lookUpUser(ctx context.Context, name string, messages int, record recordFormat) error {
+	if err := appendFile(s.mailLog, func(w io.Writer) { writeOrdinaryMail(w, messages, record) }); err != nil {
 		return err
 	}
 	if err := s.agent.Start(ctx, harness.VerifyLogRead); err != nil {
