@@ -25,10 +25,11 @@ type table[K comparable, V any] struct {
 }
 
 // A joinedPart is the record of a part. Only the newest part gains rows, so any other one is unchanged for as long as it
-// has the same number of them.
+// has the same number of them, unless the clock steps back to a time at which more of its rows were valid.
 type joinedPart struct {
-	text []byte
-	rows int
+	text     []byte
+	rows     int
+	joinedAt int64 // Unix time
 }
 
 const (
@@ -104,7 +105,9 @@ func (t *table[K, V]) deleteFunc(del func(K, V) bool) {
 // encode implements savedTable.
 func (t *table[K, V]) encode(now time.Time, lifetime time.Duration) map[int][]byte {
 	rowCounts := t.encodeRows(now, lifetime)
-	maps.DeleteFunc(t.parts, func(number int, part joinedPart) bool { return part.rows != rowCounts[number] })
+	maps.DeleteFunc(t.parts, func(number int, part joinedPart) bool {
+		return part.rows != rowCounts[number] || now.Unix() < part.joinedAt
+	})
 	if len(t.parts) < len(rowCounts) {
 		t.joinMissingParts(now)
 	}
@@ -158,7 +161,7 @@ func (t *table[K, V]) joinMissingParts(now time.Time) {
 		t.parts = map[int]joinedPart{}
 	}
 	for number, texts := range lines {
-		t.parts[number] = joinedPart{bytes.Join(texts, []byte("\n")), len(texts)}
+		t.parts[number] = joinedPart{bytes.Join(texts, []byte("\n")), len(texts), now.Unix()}
 	}
 }
 

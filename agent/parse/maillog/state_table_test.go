@@ -1,6 +1,7 @@
 package maillog
 
 import (
+	"bytes"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -34,5 +35,22 @@ func TestSavedPartsFollowAllChanges(t *testing.T) {
 		if !maps.EqualFunc(got, want, slices.Equal) {
 			t.Fatalf("save %d has the parts %v, want %v", save, got, want)
 		}
+	}
+}
+
+// After a step back of the clock, an expired row takes the place of a deleted one in the count of their part.
+func TestDeletedRowIsNotSavedAfterClockStep(t *testing.T) {
+	const limit, lifetime = 10, time.Minute
+	start := time.Date(2026, 3, 10, 9, 0, 0, 0, time.UTC)
+
+	var rows table[string, int]
+	rows.Touch("expired", limit)
+	rows.encode(start, lifetime)
+	rows.Touch("deleted", limit)
+	rows.encode(start.Add(2*lifetime), lifetime)
+
+	rows.Delete("deleted")
+	if part := rows.encode(start, lifetime)[0]; bytes.Contains(part, []byte("deleted")) {
+		t.Errorf("the saved part is %s, want one without the deleted row", part)
 	}
 }
