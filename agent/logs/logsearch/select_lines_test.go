@@ -273,6 +273,16 @@ func TestSelectionKeepsForgedEximLinesUntrusted(t *testing.T) {
 	}
 }
 
+// An address can continue for only 8 kB. That distance includes the lines that a search does not need.
+func TestSelectionKeepsEximLinesFarAfterOpenAddress(t *testing.T) {
+	log := "2026-12-23 10:12:00 1tPabb-000123-4X <= kim@firm.example U=joe P=local S=310 for \"a\n" +
+		strings.Repeat("2026-12-23 10:12:01 Start queue run: pid=4100\n", 500) +
+		"2026-12-23 10:12:02 1tPabc-000123-4X <= kim@firm.example H=out.firm.example [192.0.2.10] P=esmtps S=900\n"
+
+	checkSelection(t, "plain", writeLogInput(t, log), kimQuery())
+	checkSelection(t, "Docker", withTimestamps(writeLogInput(t, asDockerRecords(log))), kimQuery())
+}
+
 func TestCheckForOpenAddressEndsAtCheckedLine(t *testing.T) {
 	const text = "one\ntwo\nthree\nfour\n"
 	sel := selection{block: &reread.Block{}}

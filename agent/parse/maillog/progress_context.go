@@ -79,8 +79,7 @@ func EndsInDeletionByID(text []byte) bool {
 func MayFollowOpenAddress(earlier iter.Seq[[]byte]) bool {
 	distance := 0
 	for line := range earlier {
-		mayBeOpen := bytes.Count(line, []byte(`"`))%2 == 1 || bytes.IndexByte(line, '\\') >= 0
-		if mayBeOpen && endsInQuotedText(line) {
+		if endsInOpenAddress(line) {
 			return true
 		}
 		if distance += len(line) + 1; distance >= maxEximEntryLen {
@@ -90,11 +89,19 @@ func MayFollowOpenAddress(earlier iter.Seq[[]byte]) bool {
 	return false
 }
 
+// endsInOpenAddress is like endsInQuotedText, but much faster for an ordinary line.
+func endsInOpenAddress(line []byte) bool {
+	mayBeOpen := bytes.Count(line, []byte(`"`))%2 == 1 || bytes.IndexByte(line, '\\') >= 0
+	return mayBeOpen && endsInQuotedText(line)
+}
+
 // DependsOnUnrelatedLines reports whether the event of a line can depend on lines that have none of its IDs.
 func (p *Progress) DependsOnUnrelatedLines(line []byte) bool {
 	switch p.Server {
 	case Postfix: // see isDeniedLocalRecipient
 		return p.Action == ActionReject && contains(line, "Recipient address rejected: Access denied; ")
+	case Exim: // the lines that follow it in the log decide where the address ends
+		return endsInOpenAddress(line)
 	case Sendmail, OpenSMTPD, Courier:
 		return true
 	}
