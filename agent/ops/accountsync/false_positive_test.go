@@ -93,3 +93,59 @@ func TestMailBeforeClearJoinsBaselineOnlyIfOwnerSentIt(t *testing.T) {
 		}
 	}
 }
+
+// The retries of a greylisted mailing all succeed. They must not replace its rate of failures in the baseline.
+func TestRetriesAfterFalsePositiveKeepRateOfFailures(t *testing.T) {
+	t.Parallel()
+	runSite(t, twoNodes, func(_ *testing.T, s *site) {
+		mx1 := s.nodes[0]
+		mx1.learnUsualMail(ownersClient, anna)
+		sendGreylisted := func(list string) (deferred []message) {
+			for _, m := range mx1.submitMailing(list, 1000) {
+				if m.bounces {
+					mx1.deliverAt(mx1.now(), m)
+				} else {
+					mx1.deferDelivery(m)
+					deferred = append(deferred, m)
+				}
+			}
+			s.settle()
+			return deferred
+		}
+
+		deferred := sendGreylisted("member")
+		s.wantLocked(anna, "mx1", "mx2")
+		mx1.clear(anna, falsePositive)
+		s.advance(10 * time.Minute)
+		mx1.deliver(deferred)
+		s.advance(2 * time.Hour)
+
+		sendGreylisted("guest")
+		s.wantLocked(anna)
+	})
+}
+
+func TestFalsePositiveDoesNotAdoptEarlierTheft(t *testing.T) {
+	t.Parallel()
+	runClearWhileAgentIsDown(t, func(s *site, mx2 *node, _ []message) {
+		const messages = 1000
+		mx1 := s.nodes[0]
+		mx2.deliver(mx2.submitSpam(anna, messages, ownersClient))
+		for _, verdict := range []accountsync.Verdict{fixed, falsePositive} {
+			mx1.lock(anna)
+			s.advance(time.Minute)
+			mx1.clear(anna, verdict)
+			s.advance(2 * day)
+		}
+
+		// The agent learns of the last clear before it reads the theft.
+		mx2.start()
+		mx2.sync.AskPeersAndApply(s.t.Context())
+		s.settle()
+		s.wantLocked(anna)
+
+		mx2.deliver(mx2.submitSpam(anna, messages, ownersClient))
+		s.settle()
+		s.wantLocked(anna, "mx1", "mx2")
+	})
+}

@@ -57,6 +57,11 @@ func (n *node) deliverAt(at time.Time, m message) {
 	n.logf(at, "qmgr[8]: %s: removed", m.queueID)
 }
 
+func (n *node) deferDelivery(m message) {
+	n.logf(n.now(), "smtp[9]: %s: to=<%s>, relay=mail.example.net[192.0.2.25]:25, delay=1, dsn=4.7.1, status=deferred "+
+		"(host mail.example.net[192.0.2.25] said: 451 4.7.1 Greylisted (in reply to RCPT TO command))", m.queueID, m.to)
+}
+
 func (n *node) deliver(messages []message) {
 	for _, m := range messages {
 		n.deliverAt(n.now(), m)
