@@ -138,12 +138,13 @@ func (b *burst) logBotsAndRotate(root, directives string) {
 	b.logBots(remaining)
 }
 
-// retainedBots returns the bots whose lines are in the log or in one of its rotated files.
+// retainedBots returns the bots whose whole lines are in the log or in one of its rotated files. A copy can end within
+// a line.
 func (b *burst) retainedBots() map[netip.Addr]bool {
 	paths, _ := filepath.Glob(b.logPath + "*") // the patterns are valid
 	inOldDir, _ := filepath.Glob(filepath.Join(filepath.Dir(b.logPath), "old", "*"))
 
-	client := regexp.MustCompile(`RCPT from \w+\[([\d.]+)\]`)
+	client := regexp.MustCompile(`RCPT from \w+\[([\d.]+)\].*\n`)
 	bots := map[netip.Addr]bool{}
 	for _, path := range append(paths, inOldDir...) {
 		text := []byte(readFile(b.t, path))

@@ -56,8 +56,8 @@ type FileOptions struct {
 //
 // Lines are lost
 //   - if they are written to a rotated file that has been idle for Linger while the new file has lines;
-//   - if they are written between logrotate's copy and truncate steps (copytruncate), or if the last line has no
-//     newline at that point;
+//   - if they are written between logrotate's copy and truncate steps (copytruncate);
+//   - if they have no newline when their file is copied for a truncation, or is closed after a rotation;
 //   - if their file is removed, cannot be decompressed, or is moved where locate does not search, before it is opened;
 //   - if an old file is moved back, or then rotated again, before all lines were committed;
 //   - if they are new in an edited copy that lacks the last line read, and have the same timestamp as that line.

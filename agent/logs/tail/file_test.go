@@ -599,17 +599,22 @@ func TestFileReadsLateWritesToRotatedFile(t *testing.T) {
 
 	// Both files are resumed after a restart.
 	r.Stop()
-	io.WriteString(old, logtest.JoinLines(logtest.NumberedLines(16, 18))+"no newline")
+	io.WriteString(old, logtest.JoinLines(logtest.NumberedLines(16, 18))+"rip=198.18.17.1")
 	logtest.AppendTo(t, path, logtest.JoinLines(logtest.NumberedLines(18, 20)))
 	r = logtest.Start(t, f, r.Checkpoint)
 	r.WantLines(append(logtest.NumberedLines(16, 18), logtest.NumberedLines(18, 20)...)...)
 	checkpointData := r.Checkpoint
 	r.Stop()
 
-	// Once the old file is idle, its incomplete line is delivered and it is removed from the checkpoint.
+	// Once the old file is idle, it is removed from the checkpoint. Its incomplete line is dropped.
 	f = NewFile(path, FileOptions{PollInterval: 20 * time.Millisecond, Linger: time.Millisecond})
 	r = logtest.Start(t, f, checkpointData)
-	r.WantLines("no newline")
+	for isFinishing := true; isFinishing; {
+		checkpoint, err := stream.DecodeCheckpoint(r.CommitNext().Checkpoint)
+		must(t, err)
+		isFinishing = len(checkpoint.Files) > 1
+	}
+	logtest.WantEqualLines(t, r.Lines, nil)
 	wantCheckpointFiles(t, r.Checkpoint, 1)
 }
 

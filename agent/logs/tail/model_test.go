@@ -744,8 +744,6 @@ func (m *logModel) recordMoveBack(f *modelFile) {
 	m.wasMovedBack = true
 	if f.partial != nil { // the reader may close f before it notices the move
 		f.partial.allowLoss("moved back when it was to be given up")
-		m.allowedFragments[f.partial.text[:f.partialLen]]++
-		m.allowedFragments[f.partial.text[f.partialLen:]]++
 	}
 }
 
@@ -841,9 +839,8 @@ func (m *logModel) truncate(f *modelFile) error {
 		}
 	}
 
-	if f.partial != nil { // the line is split into two fragments, both optional
+	if f.partial != nil { // the rest of the line looks like a whole one
 		f.partial.allowLoss("truncated in the middle")
-		m.allowedFragments[f.partial.text[:f.partialLen]]++
 		rest := &modelLine{text: f.partial.text[f.partialLen:]}
 		m.allowedFragments[rest.text]++
 		f.partial = rest
@@ -1032,8 +1029,6 @@ func (m *logModel) expireRotated() error {
 		f.closed = true
 		if f.partial != nil {
 			f.partial.allowLoss("unfinished when its file was quiet")
-			m.allowedFragments[f.partial.text[:f.partialLen]]++
-			m.allowedFragments[f.partial.text[f.partialLen:]]++ // the rest may be delivered if the file is moved back
 		}
 	}
 

@@ -73,14 +73,10 @@ func (fo *follower) drainFile(ctx context.Context, i int) (removed bool, err err
 		return false, nil
 	}
 
-	// The file is finished. If its last line has no newline, it will never get one. In a damaged file, that line may
-	// end in the middle of an IP address.
+	// The file is finished. If its last line has no newline, that line is dropped, because it may end in the middle of
+	// an IP address. Linux extends a file page by page during a write, so logrotate's copy can end anywhere in a line.
 	if d, ok := f.text.(*decompressor); ok && d.damage() != nil {
 		fo.reportLostLines(d.damage())
-	} else if len(f.partialLine) > 0 {
-		if err := fo.addLine(ctx, f, f.partialLine, f.partialSize()); err != nil {
-			return false, err
-		}
 	}
 	fo.recordFinalPosition(f)
 	if fo.opts.onFileClosed != nil && len(f.head) > 0 {
