@@ -51,6 +51,8 @@ type rejoiner struct {
 	resyncSignal chan struct{} // signals that a live member must be contacted
 	peersSignal  chan struct{} // signals that the configured peers have changed
 
+	firstRoundDone chan struct{} // closed when all attempts of the first round have ended
+
 	mu              sync.Mutex
 	configuredPeers []*configuredPeer
 	peersChangedAt  time.Time
@@ -71,7 +73,11 @@ func (r *rejoiner) run(ctx context.Context) {
 	defer r.wg.Wait()
 
 	const firstRound, laterRound = true, false
-	r.joinMissingPeers(ctx, firstRound)
+	firstAttempts := r.joinMissingPeers(ctx, firstRound)
+	r.wg.Go(func() {
+		firstAttempts.Wait()
+		close(r.firstRoundDone)
+	})
 
 	// The interval between rounds starts short and doubles, since the other nodes may also be starting.
 	wait := min(time.Second, r.interval)
@@ -96,7 +102,8 @@ func (r *rejoiner) run(ctx context.Context) {
 func withJitter(d time.Duration) time.Duration { return d*4/5 + rand.N(d*2/5+1) }
 
 // joinMissingPeers runs one round: it updates the list of missing peers, and starts an attempt to join each of them.
-func (r *rejoiner) joinMissingPeers(ctx context.Context, firstRound bool) {
+// It returns the attempts that it has started.
+func (r *rejoiner) joinMissingPeers(ctx context.Context, firstRound bool) *sync.WaitGroup {
 	// All nodes learn through gossip at about the same time that a member has restarted. To spread out their join
 	// attempts, each node waits for this periodic call instead of contacting the member at once.
 	r.joinUnsyncedMembers(ctx)
@@ -124,6 +131,7 @@ func (r *rejoiner) joinMissingPeers(ctx context.Context, firstRound bool) {
 		}
 	}
 
+	var started sync.WaitGroup
 	for _, target := range targets {
 		attempt := r.attempts[target.at]
 		// An address is no longer an alias if its member has been renamed or replaced.
@@ -134,8 +142,10 @@ func (r *rejoiner) joinMissingPeers(ctx context.Context, firstRound bool) {
 		}
 		attempt.inProgress = true
 		r.attempts[target.at] = attempt
-		r.wg.Go(func() { r.attemptJoin(ctx, target) })
+		started.Go(func() { r.attemptJoin(ctx, target) })
 	}
+	r.wg.Go(started.Wait)
+	return &started
 }
 
 // scheduleResync wakes the rejoiner so that it contacts the unsynced members immediately.

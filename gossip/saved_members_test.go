@@ -73,3 +73,26 @@ func TestRestoredMemberKeepsItsMetadataUntilItIsReplaced(t *testing.T) {
 		t.Errorf("members after another node took the address = %+v, want only that node", got)
 	}
 }
+
+// After a restart, a node has found its configured and saved members when PeersTried is closed. A peer that refuses the
+// connection does not prevent that.
+func TestRunningMembersAreAliveOncePeersAreTried(t *testing.T) {
+	t.Parallel()
+	nodes := startCluster(t, clusterKey, "configured", "saved")
+	peers := []string{nodes[0].Addr().String(), nextLoopbackAddr() + ":1"} // nothing listens at the second one
+	first := startNode(t, "self", clusterKey, func(o *Options) { o.Peers = peers })
+	waitForMembership(t, nodes[0], nodes[1], first)
+	state := first.State()
+	first.Close()
+
+	restarted := startNode(t, "self", clusterKey, func(o *Options) {
+		o.Bind = first.Addr().String()
+		o.Peers = peers
+		o.State = state
+	})
+	<-restarted.PeersTried()
+
+	if got, want := restarted.Peers(), []string{"configured", "saved"}; !slices.Equal(got, want) {
+		t.Errorf("Peers() = %q, want %q", got, want)
+	}
+}

@@ -267,6 +267,7 @@ func (c *Cluster) newRejoiner(peers []*configuredPeer, defaultPort uint16) *rejo
 		joinSlots:       make(chan struct{}, maxConcurrentJoins),
 		resyncSignal:    make(chan struct{}, 1),
 		peersSignal:     make(chan struct{}, 1),
+		firstRoundDone:  make(chan struct{}),
 		clearedAt:       c.opts.ClearedAt,
 		listedBy:        map[string]string{},
 		attempts:        map[netip.AddrPort]joinAttempt{},

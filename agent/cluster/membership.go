@@ -24,6 +24,7 @@ const (
 
 	joinRetryInterval = 5 * time.Second // delay before retrying to open the cluster port
 	leaveTimeout      = time.Second     // maximum wait for the peers when leaving the cluster
+	firstJoinTimeout  = 2 * time.Second // maximum wait of AwaitFirstJoin for peers that do not respond
 	// membershipCheckInterval is the time between checks for a change of the members or of this node's address.
 	membershipCheckInterval = 2 * time.Second
 )
@@ -45,6 +46,7 @@ func (c *Cluster) RunMembership(ctx context.Context, respond QueryHandler) error
 		c.log.Info("cluster listener started", "node", c.cfg.Name, "address", conn.Addr(),
 			"peers", len(*c.configuredPeers.Load()))
 		c.opts.OnPeersChanged()
+		c.openTried.Notify()
 		c.watchMembership(ctx, conn) // blocks until the agent stops or the address changes
 
 		// Save the members while they are still listed, and send the last entries before leaving.
@@ -60,6 +62,26 @@ func (c *Cluster) RunMembership(ctx context.Context, respond QueryHandler) error
 
 		// The address has changed. Open a new connection, whether or not the old one closed cleanly.
 		c.transport.Gossip.Store(nil)
+	}
+}
+
+// AwaitFirstJoin waits until RunMembership has tried to open the cluster port and to join each peer. Before that,
+// commands cannot reach the peers, and the status reports them as down. It must be called at most once.
+func (c *Cluster) AwaitFirstJoin(ctx context.Context) {
+	if c.replica == nil {
+		return
+	}
+
+	c.openTried.Wait(ctx)
+	conn := c.transport.Gossip.Load()
+	if conn == nil {
+		return
+	}
+
+	select {
+	case <-conn.PeersTried():
+	case <-time.After(firstJoinTimeout):
+	case <-ctx.Done():
 	}
 }
 
@@ -97,6 +119,7 @@ func (c *Cluster) openGossip(ctx context.Context, respond QueryHandler) *gossip.
 			return conn
 		}
 		c.warnings.Warn("cluster", "this node cannot join the cluster; it runs standalone and keeps retrying", err)
+		c.openTried.Notify()
 		stillRunning := task.Sleep(ctx, joinRetryInterval)
 		if !stillRunning {
 			return nil

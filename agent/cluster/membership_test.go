@@ -30,7 +30,10 @@ func TestNodeJoinsClusterOncePortIsFree(t *testing.T) {
 	node.Bind = portOwner.Bind // the port is in use
 
 	node.Serve(node.Config())
-	node.Await("warns", func() bool { return node.HasWarning("cannot join the cluster") })
+	node.AwaitLog("agent started")
+	if !node.HasWarning("cannot join the cluster") {
+		t.Fatalf("after the start, the warnings are %q, want one about the port", node.Status().Warnings)
+	}
 	if addr := node.Status().Cluster.Addr; addr != "" {
 		t.Fatalf("while its port is in use, the node listens on %s, want no address", addr)
 	}
@@ -42,6 +45,22 @@ func TestNodeJoinsClusterOncePortIsFree(t *testing.T) {
 		s := node.Status()
 		return s.Cluster.Addr != "" && len(s.Warnings) == 0
 	})
+}
+
+// A command that follows `systemctl start` must find the cluster port open.
+func TestAgentIsReadyOnlyAfterOpeningClusterPort(t *testing.T) {
+	t.Parallel()
+	c := agenttest.NewCluster(t, daemon.Serve)
+	c.Add(defaultConfig)
+	node := c.NewNode(defaultConfig)
+
+	node.Serve(node.Config())
+	node.AwaitLog("agent started")
+
+	beforeStart, _, _ := strings.Cut(node.Log(), "agent started")
+	if !strings.Contains(beforeStart, "cluster listener started") {
+		t.Errorf("the agent was ready before its cluster port was open:\n%s", node.Log())
+	}
 }
 
 // mustReject checks that the agent rejects a request with status 404 or 409 and a hint, and returns the error.

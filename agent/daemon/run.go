@@ -243,7 +243,7 @@ func (inst *instance) runTasks(
 		tasks = append(tasks, wiring.Task{Run: supervised})
 	}
 
-	// Start the tasks, and tell systemd that the agent is ready.
+	// Start the tasks.
 	tasksCtx, stopTasks := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	failed := make(chan error, len(tasks))
@@ -257,6 +257,8 @@ func (inst *instance) runTasks(
 	wg.Go(func() { maint.run(tasksCtx, inst.sighup) })
 	wg.Go(func() { watchdog.run(tasksCtx) })
 
+	// Tell systemd that the agent is ready. A command that follows `systemctl start` must find the running peers.
+	core.Cluster.AwaitFirstJoin(ctx)
 	sdNotify(log, sdnotify.Ready)
 	if inst.configFile != nil {
 		inst.configFile.onStarted(core.Warnings, log)

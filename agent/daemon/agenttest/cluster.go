@@ -413,3 +413,6 @@ func (n *Node) AwaitLog(text string) {
 	n.t.Helper()
 	n.Await("logs "+text, func() bool { return strings.Contains(n.log.String(), text) })
 }
+
+// Log returns what the agent has logged so far.
+func (n *Node) Log() string { return n.log.String() }
