@@ -146,6 +146,10 @@ func (f *configFile) saveBackup() error {
 		return err
 	}
 
+	if _, err := config.Parse(f.path, text); err != nil { // the file has been edited during the start
+		return err
+	}
+
 	if old, err := os.ReadFile(f.backupPath); err == nil && bytes.Equal(old, text) {
 		return nil
 	}
@@ -159,8 +163,8 @@ func replacePrivateFile(path string, data []byte) error {
 	})
 }
 
-// onStarted is called once the agent is running. It saves the backup, or warns that the agent is running on a fallback
-// config.
+// onStarted is called once the agent is constructed, before its tasks run. It saves the backup, or warns that the agent
+// is running on a fallback config.
 func (f *configFile) onStarted(warnings *health.Warnings, log *slog.Logger) {
 	if f.reloadFailure != "" {
 		warnings.Warn("reload", f.reloadFailure, nil)

@@ -66,6 +66,23 @@ func wantAllowed(t *testing.T, cfg *config.Config, want ...string) {
 	}
 }
 
+func TestEditDuringStartDoesNotDestroyConfigBackup(t *testing.T) {
+	file := systemdConfigFile(t)
+	file.write("allow: [198.18.0.0/24]\n")
+	conf := file.open()
+	mustLoad(t, conf)
+	if err := conf.saveBackup(); err != nil {
+		t.Fatal(err)
+	}
+
+	file.write("alow: [198.18.1.0/24]\n")
+	if err := conf.saveBackup(); err == nil {
+		t.Error("saveBackup of an invalid file succeeded, want an error")
+	}
+
+	wantAllowed(t, mustLoad(t, file.open()), "198.18.0.0/24")
+}
+
 // When systemd starts an agent with an invalid config, the agent must use the backup, add the allowlist entries of the
 // invalid file, and warn.
 func TestUnattendedStartUsesConfigBackup(t *testing.T) {

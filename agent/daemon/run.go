@@ -243,6 +243,10 @@ func (inst *instance) runTasks(
 		tasks = append(tasks, wiring.Task{Run: supervised})
 	}
 
+	if inst.configFile != nil {
+		inst.configFile.onStarted(core.Warnings, log)
+	}
+
 	// Start the tasks.
 	tasksCtx, stopTasks := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -260,9 +264,6 @@ func (inst *instance) runTasks(
 	// Tell systemd that the agent is ready. A command that follows `systemctl start` must find the running peers.
 	core.Cluster.AwaitFirstJoin(ctx)
 	sdNotify(log, sdnotify.Ready)
-	if inst.configFile != nil {
-		inst.configFile.onStarted(core.Warnings, log)
-	}
 	core.Table.AwaitCounts()
 	blocks := core.Table.Count(time.Now()).Blocks
 	log.Info("agent started", "node", core.Node, "version", control.Version(), "blocks", blocks, "dry_run", cfg.DryRun)
