@@ -149,3 +149,40 @@ func TestFalsePositiveDoesNotAdoptEarlierTheft(t *testing.T) {
 		s.wantLocked(anna, "mx1", "mx2")
 	})
 }
+
+// A server that greylists before it checks the recipient reports an unknown user only at the retry.
+func TestFalsePositiveAdoptsFailuresOfRetries(t *testing.T) {
+	t.Parallel()
+	runSite(t, twoNodes, func(_ *testing.T, s *site) {
+		mx1 := s.nodes[0]
+		mx1.learnUsualMail(ownersClient, anna)
+		sendGreylisted := func() (deferred []message) {
+			for i, m := range mx1.submitMailing("member", 1000) {
+				isGreylisted := i*37%101 < 90 // about nine in ten, whether or not they will bounce
+				if isGreylisted {
+					mx1.deferDelivery(m)
+					deferred = append(deferred, m)
+				} else {
+					mx1.deliverAt(mx1.now(), m)
+				}
+			}
+			s.settle()
+			return deferred
+		}
+
+		deferred := sendGreylisted()
+		s.advance(5 * time.Minute)
+		s.wantLocked(anna, "mx1", "mx2")
+		mx1.clear(anna, falsePositive)
+		s.advance(5 * time.Minute)
+		mx1.deliver(deferred)
+		s.advance(2 * time.Hour)
+		s.wantLocked(anna)
+
+		deferred = sendGreylisted()
+		s.advance(10 * time.Minute)
+		mx1.deliver(deferred)
+		s.settle()
+		s.wantLocked(anna)
+	})
+}
