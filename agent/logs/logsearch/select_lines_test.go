@@ -435,3 +435,13 @@ func BenchmarkSearch(b *testing.B) {
 		})
 	}
 }
+
+// An envelope line of the reject log has no timestamp, but can also end within an address.
+func TestSelectionKeepsEximLinesFarAfterOpenEnvelope(t *testing.T) {
+	log := "2026-12-23 10:12:00 1tPabb-000123-4X F=<joe@ours.example> rejected by non-SMTP ACL: no\n" +
+		"Envelope-to: <\"1tPabc-000123-4X\n" +
+		strings.Repeat("2026-12-23 10:12:01 Start queue run: pid=4100\n", 500) +
+		"2026-12-23 10:12:02 1tPabc-000123-4X <= kim@firm.example H=out.firm.example [192.0.2.10] P=esmtps S=900\n"
+
+	checkSelection(t, "plain", writeLogInput(t, log), kimQuery())
+}

@@ -97,11 +97,13 @@ func endsInOpenAddress(line []byte) bool {
 
 // DependsOnUnrelatedLines reports whether the event of a line can depend on lines that have none of its IDs.
 func (p *Progress) DependsOnUnrelatedLines(line []byte) bool {
+	if p.Server == Exim || mayBeEximEnvelope(line) { // the lines that follow it in the log decide where an address ends
+		return endsInOpenAddress(line)
+	}
+
 	switch p.Server {
 	case Postfix: // see isDeniedLocalRecipient
 		return p.Action == ActionReject && contains(line, "Recipient address rejected: Access denied; ")
-	case Exim: // the lines that follow it in the log decide where the address ends
-		return endsInOpenAddress(line)
 	case Sendmail, OpenSMTPD, Courier:
 		return true
 	}
