@@ -85,11 +85,11 @@ func TestPostscreenWithWeightedLists(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := newRig(t, lab.Options{
 				Postscreen: true,
-				Main: map[string]string{
+				Main: awaitingDNSBLs(map[string]string{
 					"postscreen_dnsbl_sites":     zenZone + "=127.0.0.[2..11]*3 " + barracudaZone + "=127.0.0.2*2",
 					"postscreen_dnsbl_threshold": "2",
 					"postscreen_dnsbl_action":    "drop",
-				},
+				}),
 			}, sameResolverConfig)
 			r.serveRBLDNSD(map[string]string{zenZone: tt.zenData, barracudaZone: ip4set("127.0.0.2", src...)})
 			r.start()
@@ -124,11 +124,11 @@ func TestSpamhausDQS(t *testing.T) {
 		logged  string // name of the DNSBL in Postfix's log
 	}{
 		"postscreen_dnsbl_reply_map": {
-			options: lab.Options{Postscreen: true, Main: map[string]string{
+			options: lab.Options{Postscreen: true, Main: awaitingDNSBLs(map[string]string{
 				"postscreen_dnsbl_sites":     site,
 				"postscreen_dnsbl_action":    "enforce",
 				"postscreen_dnsbl_reply_map": "inline:{" + zone + "=" + zenZone + "}",
-			}},
+			})},
 			logged: zenZone,
 		},
 		"rbl_reply_maps": {
@@ -169,4 +169,12 @@ func TestSpamhausDQS(t *testing.T) {
 			}
 		})
 	}
+}
+
+// awaitingDNSBLs adds settings with which postscreen waits for the DNSBLs even on a loaded machine. It stops waiting
+// when they have answered, but only if it has no pregreet test to make.
+func awaitingDNSBLs(settings map[string]string) map[string]string {
+	settings["postscreen_greet_banner"] = ""
+	settings["postscreen_greet_wait"] = "10s"
+	return settings
 }

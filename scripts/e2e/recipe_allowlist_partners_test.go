@@ -222,10 +222,7 @@ func TestAllowlistedPartnersPassDNSBLOfPostscreen(t *testing.T) {
 	maps.Copy(settings, postfixSettings(manualExample(t, "recipes", "postscreen_access_list")))
 	settings["postscreen_dnsbl_sites"] = recipeDNSBL
 	settings["postscreen_dnsbl_action"] = "enforce"
-	// postscreen stops waiting when the DNSBL has answered, but only if it has no pregreet test to make.
-	settings["postscreen_greet_banner"] = ""
-	settings["postscreen_greet_wait"] = "10s"
-	r.startPostfix(lab.Options{Postscreen: true, Main: settings, Edit: addTables(tables)})
+	r.startPostfix(lab.Options{Postscreen: true, Main: awaitingDNSBLs(settings), Edit: addTables(tables)})
 	r.expectOnlyPartnersDeliver("as printed", false)
 }
 

@@ -18,10 +18,12 @@ import (
 const dnsblHostScript = `echo 'nameserver 127.0.0.1' | tee /etc/resolv.conf >/var/spool/postfix/etc/resolv.conf
 postconf smtpd_relay_restrictions= mydestination=example.org`
 
-// dnsblPostscreenScript puts a postscreen that enforces a DNSBL in front of smtpd.
+// dnsblPostscreenScript puts a postscreen that enforces a DNSBL in front of smtpd. It has no cache, because a client
+// would otherwise pass for a minute after one answer of the DNSBL that is late.
 const dnsblPostscreenScript = `postconf -M 'smtp/inet=smtp inet n - y - 1 postscreen' \
 	'smtpd/pass=smtpd pass - - y - - smtpd' 'dnsblog/unix=dnsblog unix - - y - 0 dnsblog'
 postconf postscreen_dnsbl_sites=zen.spamhaus.org postscreen_dnsbl_action=enforce postscreen_greet_wait=1s
+postconf postscreen_cache_map=
 postfix reload`
 
 // enableAllowlistTimer checks that the recipe's timer is installed but disabled, and enables it as the manual says.
