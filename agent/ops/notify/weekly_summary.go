@@ -82,7 +82,8 @@ func (w *weeklySummary) takeDueSummary(now time.Time, nextStep string, dryRun bo
 	}
 
 	w.NextDue = nextMonday(now)
-	if len(w.Earlier) == 0 || now.Sub(w.Earlier[0].Since) < day { // too little data for a summary
+	yesterday := startOfDay(now).AddDate(0, 0, -1)
+	if len(w.Earlier) == 0 || w.Earlier[0].Since.After(yesterday) { // a partial first day belongs to the next summary
 		return m, false
 	}
 

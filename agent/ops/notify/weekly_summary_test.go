@@ -110,3 +110,27 @@ func TestSummaryCountsLifts(t *testing.T) {
 		t.Errorf("summary = %+v, want 4 lifted blocks in its field and its text", got)
 	}
 }
+
+// The first day of an installation is in exactly one summary, whenever it begins and however late on Monday the summary
+// is taken.
+func TestFirstDayIsInOneWeeklySummary(t *testing.T) {
+	monday := time.Date(2027, 1, 4, 0, 9, 0, 0, time.Local)
+	for hour := range 7 * 24 {
+		for _, interval := range []time.Duration{20 * time.Minute, time.Hour, 5 * time.Hour} {
+			start := monday.Add(time.Duration(hour) * time.Hour)
+			var w weeklySummary
+			w.Blocked = 1
+
+			reports := 0
+			for now := start; now.Sub(start) < 16*day; now = now.Add(interval) {
+				m, due := w.takeDueSummary(now, noNextStep, noDryRun)
+				if due && strings.Contains(m.Subject, "1 blocked") {
+					reports++
+				}
+			}
+			if reports != 1 {
+				t.Errorf("start %v, every %v: the block is in %d summaries, want 1", start, interval, reports)
+			}
+		}
+	}
+}
