@@ -15,10 +15,13 @@ import (
 )
 
 // FindMail returns the running jails that protect the mail server. protected has the ports that mxshield protects.
+// The caller must limit the time with ctx.
 //
 // If it cannot query the ports of a jail, it judges that jail by its name, and returns the list together with an error.
 func FindMail(ctx context.Context, protected []uint16) ([]string, error) {
-	query := func(args ...string) (string, error) { return privsep.Output(ctx, "fail2ban-client", args...) }
+	query := func(args ...string) (string, error) {
+		return privsep.OutputWithoutTimeout(ctx, "fail2ban-client", args...)
+	}
 	return client(query).findMail(protected)
 }
 

@@ -3,6 +3,8 @@ package jails
 import (
 	"context"
 	"errors"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -92,6 +94,26 @@ func TestFindMailReportsFailedQueries(t *testing.T) {
 		if !slices.Equal(got, tt.want) {
 			t.Errorf("if %s fails with %v, the jails are %q, want %q", tt.query, tt.err, got, tt.want)
 		}
+	}
+}
+
+// A fail2ban that is busy with an attack takes seconds to answer.
+func TestFindMailWaitsForSlowFail2ban(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: takes 6 s")
+	}
+
+	const script = "#!/bin/sh\n[ $1 != status ] || { sleep 6; echo 'Jail list: postfix'; }\n"
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "fail2ban-client"), []byte(script), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", dir+":/usr/bin:/bin")
+
+	got, err := FindMail(t.Context(), nil)
+
+	if want := []string{"postfix"}; err != nil || !slices.Equal(got, want) {
+		t.Errorf("FindMail = %q, %v; want %q", got, err, want)
 	}
 }
 

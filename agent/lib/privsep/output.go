@@ -13,7 +13,11 @@ import (
 func Output(ctx context.Context, name string, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
+	return OutputWithoutTimeout(ctx, name, args...)
+}
 
+// OutputWithoutTimeout is like Output, but only ctx limits the command's time.
+func OutputWithoutTimeout(ctx context.Context, name string, args ...string) (string, error) {
 	cmd := Command(ctx, name, args...)
 	out := headBuffer{limit: 64 << 10}
 	var stderr TailBuffer
