@@ -152,21 +152,23 @@ func testJunkFolder(t *testing.T, kind lab.Kind, config string) {
 	reader.command("MOVE 1 Inbox")
 	r.eventually("the complaint is withdrawn", func() bool { return complaints() == 0 })
 
-	// A hung or dead agent must not prevent users from moving messages.
-	expectQuickMove := func(from, to string) {
+	// A hung or dead agent must not prevent users from moving messages. The log shows that the short timeout of --later
+	// has ended the wait, and not one of Dovecot.
+	move := func(from, to, wantLog string) {
 		reader.command("SELECT " + from)
-		start := time.Now()
 		reader.command("MOVE 1 " + to)
-		if d := time.Since(start); d > 5*time.Second {
-			t.Errorf("moving a message from %s to %s took %s, want at most 5s", from, to, d)
-		}
+		r.eventually("Dovecot logs: "+wantLog, func() bool {
+			return strings.Contains(readFile(t, filepath.Join(r.dir, "mta/log/dovecot.log")), wantLog)
+		})
 	}
 
 	r.freeze()
-	expectQuickMove("INBOX", "Junk")
+	move("INBOX", "Junk", "accepted the request but did not respond")
 	r.kill()
-	expectQuickMove("Junk", "INBOX")
-	expectQuickMove("INBOX", "Junk")
+	move("Junk", "INBOX", "cannot reach the agent")
+	if got := reader.command("SELECT INBOX"); !strings.Contains(got, "* 1 EXISTS") {
+		t.Errorf("the message is not back in the inbox:\n%s", got)
+	}
 }
 
 // useSystemUserScript makes user1 a system user with a shell, who owns the mailbox.
