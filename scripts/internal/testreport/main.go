@@ -1,5 +1,5 @@
 // Testreport reads the output of go test -json. It prints the progress, the output of failed tests, and a summary that
-// groups the skipped tests by reason and gives the first message of each failed test. It exits with status 1 if anything
+// groups the skipped tests by reason and repeats the messages of each failed test. It exits with status 1 if anything
 // failed, or if no test passed.
 package main
 
@@ -75,12 +75,16 @@ type event struct {
 	Elapsed        float64
 }
 
-// A failure is a failed test or package. Its first message is repeated in the summary, because the output of a failed
-// test often ends with long logs, and a CI system may show only the last lines.
+// A failure is a failed test or package. The first line of each message is repeated in the summary, because the output
+// of a failed test often ends with long logs, and a CI system may show only the last lines. The output does not say
+// which messages are errors.
 type failure struct {
 	testID
-	firstMessage string
+	messages []string
 }
+
+// maxRepeatedMessages limits the messages of one failure in the summary.
+const maxRepeatedMessages = 15
 
 // A report collects the results from the events. It holds back the output of each test until the test ends, and prints
 // it only after a failure.
@@ -134,7 +138,7 @@ func (r *report) endTest(e event) {
 			fmt.Fprintf(r.out, "ok    %s (%.0fs)\n", e.testID, e.Elapsed)
 		}
 	case "fail":
-		r.failed = append(r.failed, failure{e.testID, logLineRE.FindString(output)})
+		r.failed = append(r.failed, failure{e.testID, logLineRE.FindAllString(output, maxRepeatedMessages)})
 		fmt.Fprintf(r.out, "FAIL  %s\n%s", e.testID, output)
 	case "skip":
 		reason := skipReason(output)
@@ -162,7 +166,7 @@ func (r *report) endPackage(e event) {
 
 		hasFailedTest := slices.ContainsFunc(r.failed, func(f failure) bool { return f.Package == e.Package })
 		if !hasFailedTest {
-			r.failed = append(r.failed, failure{e.testID, crashRE.FindString(output)})
+			r.failed = append(r.failed, failure{e.testID, crashRE.FindAllString(output, 1)})
 		}
 	}
 }
@@ -216,8 +220,8 @@ func (r *report) printSummary() {
 
 	for _, f := range r.failed {
 		fmt.Fprintf(r.out, "FAIL  %s\n", f.testID)
-		if f.firstMessage != "" {
-			fmt.Fprintln(r.out, f.firstMessage)
+		for _, message := range f.messages {
+			fmt.Fprintln(r.out, message)
 		}
 	}
 	fmt.Fprintln(r.out, r.totals())

@@ -53,11 +53,11 @@ func TestReport(t *testing.T) {
 			want: "FAIL  p TestB\ngot 1, want 2\n\nFAIL  p TestB\n1 passed, 1 failed, 0 skipped in 0s\n",
 		},
 		{
-			name: "the summary repeats the first message",
-			input: `{"Action":"output","Package":"p","Test":"TestB","Output":"  b.go:7: got 1\n  b.go:9: the log\n"}
+			name: "the summary repeats the first line of each message",
+			input: `{"Action":"output","Package":"p","Test":"TestB","Output":"  b.go:7: started\n  b.go:9: got\n   1\n"}
 {"Action":"fail","Package":"p","Test":"TestB"}`,
-			want: "FAIL  p TestB\n  b.go:7: got 1\n  b.go:9: the log\n\n" +
-				"FAIL  p TestB\n  b.go:7: got 1\n0 passed, 1 failed, 0 skipped in 0s\n",
+			want: "FAIL  p TestB\n  b.go:7: started\n  b.go:9: got\n   1\n\n" +
+				"FAIL  p TestB\n  b.go:7: started\n  b.go:9: got\n0 passed, 1 failed, 0 skipped in 0s\n",
 		},
 		{
 			name: "a timeout shows its stack trace",
