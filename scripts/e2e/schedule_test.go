@@ -3,8 +3,11 @@
 package e2e
 
 import (
+	"fmt"
+	"runtime"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -20,10 +23,16 @@ import (
 // starts until its subtests have finished.
 //
 // The -parallel flag cannot do this, because the testing package starts parallel tests in no particular order.
+//
+// A test that has its slot also waits until the processors are not overloaded. Otherwise the programs get so little
+// processor time that their timeouts expire, and the run ends no sooner.
 
-// maxParallel is the number of labs that each parallel class has at a time. Without a limit, the tests' own clients get
-// so little processor time that they time out before they have attacked.
-const maxParallel = 10
+const (
+	maxParallel = 10 // labs that each parallel class has at a time
+	minParallel = 4  // labs that run whatever the load, which may be that of other programs
+
+	maxRunnablePerCPU = 3
+)
 
 type scheduleClass int
 
@@ -36,6 +45,9 @@ var (
 	firstSlots  = make(chan struct{}, maxParallel)
 	labSlots    = make(chan struct{}, maxParallel)
 	classByTest sync.Map // maps the name of a top-level test to its scheduleClass
+
+	startMu     sync.Mutex // held by the test that starts next
+	runningLabs atomic.Int32
 )
 
 // runAlone marks a top-level test that needs an idle machine or loads all processors. Its subtests are serial too.
@@ -67,13 +79,47 @@ func schedule(t *testing.T) {
 		slots = firstSlots
 	}
 	slots <- struct{}{}
+	awaitTurn(t)
+
 	start := time.Now()
 	t.Cleanup(func() {
+		runningLabs.Add(-1)
 		<-slots
 		if !t.Skipped() { // the last message of a skipped test is its reason
 			t.Logf("ran for %s after waiting for a slot", time.Since(start).Round(10*time.Millisecond))
 		}
 	})
+}
+
+// awaitTurn blocks until the machine can run another lab, and adds one to runningLabs. The tests pass one at a time,
+// so that each measures the load of the previous one.
+func awaitTurn(t *testing.T) {
+	startMu.Lock()
+	defer startMu.Unlock()
+
+	for runningLabs.Load() >= minParallel {
+		if measureRunnable(t) <= maxRunnablePerCPU*runtime.NumCPU() {
+			break
+		}
+	}
+	runningLabs.Add(1)
+}
+
+// measureRunnable returns the mean number of runnable threads on the machine during the next 200 ms. The load average
+// reacts too slowly.
+func measureRunnable(t *testing.T) int {
+	const samples = 8
+	sum := 0
+	for range samples {
+		time.Sleep(25 * time.Millisecond)
+
+		var average float64
+		var runnable int
+		_, err := fmt.Sscanf(readFile(t, "/proc/loadavg"), "%f %f %f %d/", &average, &average, &average, &runnable)
+		mustSucceed(t, err)
+		sum += runnable
+	}
+	return sum / samples
 }
 
 // pollInterval returns the time to sleep before the next check of a condition that has been awaited since start. It
