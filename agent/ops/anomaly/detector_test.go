@@ -49,8 +49,14 @@ func (s *testSender) tickAllShards(now time.Time) {
 
 // send delivers a message from the login name to the recipient with the number to, and returns any new alarm.
 func (s *testSender) send(at time.Time, name string, from netip.Addr, to int, r maillog.Result) (Alarm, bool) {
+	return s.detector.ObserveDelivery(s.newDelivery(at, name, from, to, r))
+}
+
+// newDelivery returns the result of a new message.
+func (s *testSender) newDelivery(at time.Time, name string, from netip.Addr, to int,
+	r maillog.Result) *maillog.Outgoing {
 	s.messageCount++
-	return s.detector.ObserveDelivery(&maillog.Outgoing{
+	return &maillog.Outgoing{
 		Time:       at,
 		SenderKind: maillog.ByLogin,
 		Name:       []byte(name),
@@ -61,7 +67,7 @@ func (s *testSender) send(at time.Time, name string, from netip.Addr, to int, r 
 		Domain:     1,
 		Result:     r,
 		MUAHash:    s.mailClient,
-	})
+	}
 }
 
 // buildBaseline sends mail to the same five recipients on each of the given number of days.
