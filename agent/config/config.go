@@ -245,25 +245,37 @@ func Default() *Config {
 // Read reads and validates the config file at path. A missing file is an error if the path was given explicitly;
 // otherwise Read returns the defaults. All errors in the file are returned together, each as an *Error.
 func Read(path string, explicit bool) (*Config, error) {
-	src, err := readFileOrPipe(path)
+	cfg, _, err := ReadWithText(path, explicit)
+	return cfg, err
+}
+
+// ReadWithText is like Read, but also returns the text of a valid file, which is empty if the file is missing. The text
+// is nil only after an error.
+func ReadWithText(path string, explicit bool) (cfg *Config, text []byte, err error) {
+	text, err = readFileOrPipe(path)
 	switch {
 	case errors.Is(err, os.ErrNotExist) && !explicit:
-		return Default().loadFormats(path)
+		cfg, err = Default(), nil
 	case errors.Is(err, bounded.ErrTooLarge):
-		return nil, &Error{
+		err = &Error{
 			File: path,
 			Text: fmt.Sprintf("the file is larger than %d bytes", maxFileSize),
 			Hint: longAllowlistHint,
 		}
 	case err != nil:
-		return nil, newReadError(path, err)
+		err = newReadError(path, err)
+	default:
+		cfg, err = Parse(path, text)
+	}
+	if err != nil {
+		return nil, nil, err
 	}
 
-	cfg, err := Parse(path, src)
+	cfg, err = cfg.loadFormats(path)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	return cfg.loadFormats(path)
+	return cfg, append([]byte{}, text...), nil
 }
 
 // newReadError returns an *Error for a file or directory that cannot be read.

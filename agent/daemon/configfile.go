@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -30,6 +29,7 @@ type configFile struct {
 	flags        config.Flags
 
 	fallbackReason string         // why the agent is not using the file on disk; empty if it is
+	validText      []byte         // text of the file when it was last loaded; nil if it must not become the backup
 	lastStat       fileState      // modification time and size of the config file when it was last checked
 	runningConfig  *config.Config // config in use, including reloaded keys
 	previousConfig *config.Config // config in use before the last reload
@@ -64,19 +64,19 @@ func isUnattended() bool {
 	return os.Getenv("NOTIFY_SOCKET") != "" || os.Getenv("MXSHIELD_CONTAINER") != ""
 }
 
-// read returns the config on disk, overridden by the flags.
-func (f *configFile) read() (*config.Config, error) {
-	cfg, err := config.Read(f.path, f.explicitPath)
+// read returns the config on disk, overridden by the flags, and the text of the file.
+func (f *configFile) read() (cfg *config.Config, text []byte, err error) {
+	cfg, text, err = config.ReadWithText(f.path, f.explicitPath)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	return cfg, f.flags.Apply(cfg)
+	return cfg, text, f.flags.Apply(cfg)
 }
 
 // loadForStart returns the config to start the agent with. If the config file is invalid, it returns a fallback config
 // and records the reason in f.fallbackReason.
 func (f *configFile) loadForStart() (*config.Config, error) {
-	cfg, err := config.Read(f.path, f.explicitPath)
+	cfg, text, err := config.ReadWithText(f.path, f.explicitPath)
 	if _, isInvalid := errors.AsType[*config.Error](err); isInvalid {
 		cfg, f.fallbackReason, err = f.chooseSubstitute(err)
 	}
@@ -85,6 +85,7 @@ func (f *configFile) loadForStart() (*config.Config, error) {
 	}
 
 	f.runningConfig = cfg
+	f.validText = text
 	return cfg, f.flags.Apply(cfg)
 }
 
@@ -135,25 +136,18 @@ func (f *configFile) backupDate() string {
 	return "at an unknown time"
 }
 
-// saveBackup saves a copy of the file as the last valid config.
-func (f *configFile) saveBackup() error {
-	if f.backupPath == "" {
-		return nil
+// saveBackup saves the loaded file as the last valid config. The file on disk may have been edited since.
+func (f *configFile) saveBackup(log *slog.Logger) {
+	if f.backupPath == "" || f.validText == nil {
+		return
+	}
+	if old, err := os.ReadFile(f.backupPath); err == nil && bytes.Equal(old, f.validText) {
+		return
 	}
 
-	text, err := os.ReadFile(f.path)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) { // a missing file is equivalent to an empty one
-		return err
+	if err := replacePrivateFile(f.backupPath, f.validText); err != nil {
+		log.Warn("cannot save a backup of the config", "error", err)
 	}
-
-	if _, err := config.Parse(f.path, text); err != nil { // the file has been edited during the start
-		return err
-	}
-
-	if old, err := os.ReadFile(f.backupPath); err == nil && bytes.Equal(old, text) {
-		return nil
-	}
-	return replacePrivateFile(f.backupPath, text)
 }
 
 // replacePrivateFile atomically replaces path with a file of mode 0600.
@@ -163,7 +157,7 @@ func replacePrivateFile(path string, data []byte) error {
 	})
 }
 
-// onStarted is called once the agent is constructed, before its tasks run. It saves the backup, or warns that the agent
+// onStarted is called once the agent is constructed, before its tasks run. It saves the backup, and warns if the agent
 // is running on a fallback config.
 func (f *configFile) onStarted(warnings *health.Warnings, log *slog.Logger) {
 	if f.reloadFailure != "" {
@@ -171,9 +165,8 @@ func (f *configFile) onStarted(warnings *health.Warnings, log *slog.Logger) {
 	}
 	if f.fallbackReason != "" {
 		warnings.Warn("config", f.fallbackReason, nil)
-	} else if err := f.saveBackup(); err != nil {
-		log.Warn("cannot save a backup of the config", "error", err)
 	}
+	f.saveBackup(log)
 }
 
 // stat returns the current version of the file on disk.
@@ -192,8 +185,9 @@ type fileState struct {
 }
 
 // recordReload copies the reloadable settings of cfg into f.runningConfig, and keeps the previous config for a
-// rollback.
-func (f *configFile) recordReload(cfg *config.Config) {
+// rollback. text is the file from which cfg was read.
+func (f *configFile) recordReload(cfg *config.Config, text []byte) {
+	f.validText = text
 	f.previousConfig = f.runningConfig
 	f.runningConfig = f.runningConfig.Reloaded(cfg)
 	f.lastStat = fileState{} // makes warnIfOutdated compare the file with the new running config
@@ -205,6 +199,7 @@ func (f *configFile) rollBackReload(err error) {
 	f.reloadFailure = "the agent could not start with the reloaded config and has reverted to the previous config: " +
 		hint.Text(err)
 	f.runningConfig = f.previousConfig
+	f.validText = nil
 }
 
 // warnIfOutdated sets a status warning if the config on disk differs from the running one. The warning names the
@@ -216,7 +211,7 @@ func (f *configFile) warnIfOutdated(warnings *health.Warnings) {
 	}
 	f.lastStat = current
 
-	cfg, err := f.read()
+	cfg, _, err := f.read()
 	if err != nil && f.fallbackReason != "" {
 		return // the warning about the fallback config already reports this error
 	}

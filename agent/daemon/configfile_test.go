@@ -67,20 +67,28 @@ func wantAllowed(t *testing.T, cfg *config.Config, want ...string) {
 }
 
 func TestEditDuringStartDoesNotDestroyConfigBackup(t *testing.T) {
-	file := systemdConfigFile(t)
-	file.write("allow: [198.18.0.0/24]\n")
-	conf := file.open()
-	mustLoad(t, conf)
-	if err := conf.saveBackup(); err != nil {
-		t.Fatal(err)
-	}
+	for name, edit := range map[string]func(*testConfigFile){
+		"unknown key":       func(f *testConfigFile) { f.write("alow: [198.18.1.0/24]\n") },
+		"missing directory": func(f *testConfigFile) { f.write("formats: /nonexistent/formats\n") },
+		"deleted file":      func(f *testConfigFile) { os.Remove(f.path) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			file := systemdConfigFile(t)
+			file.write("allow: [198.18.0.0/24]\n")
+			conf := file.open()
+			mustLoad(t, conf)
 
-	file.write("alow: [198.18.1.0/24]\n")
-	if err := conf.saveBackup(); err == nil {
-		t.Error("saveBackup of an invalid file succeeded, want an error")
-	}
+			edit(file)
+			conf.saveBackup(slog.Default())
 
-	wantAllowed(t, mustLoad(t, file.open()), "198.18.0.0/24")
+			// The start with the backup must not destroy it either.
+			for range 2 {
+				conf = file.open()
+				wantAllowed(t, mustLoad(t, conf), "198.18.0.0/24")
+				conf.saveBackup(slog.Default())
+			}
+		})
+	}
 }
 
 // When systemd starts an agent with an invalid config, the agent must use the backup, add the allowlist entries of the
@@ -93,9 +101,7 @@ func TestUnattendedStartUsesConfigBackup(t *testing.T) {
 	if conf.fallbackReason != "" {
 		t.Fatalf("fallback reason with a valid config = %q, want none", conf.fallbackReason)
 	}
-	if err := conf.saveBackup(); err != nil {
-		t.Fatal(err)
-	}
+	conf.saveBackup(slog.Default())
 
 	// The next start finds a file that lacks a closing brace. Its last allowlist entry is invalid too.
 	file.write(`block: {for: 5h

@@ -186,12 +186,11 @@ func readTrustedConfig(path string, explicit bool) (cfg *config.Config, validTex
 		return config.Default(), []byte{}, nil // a missing file is equivalent to an empty one
 	}
 
-	cfg, err = config.Read(path, mustExist)
+	cfg, validText, err = config.ReadWithText(path, mustExist)
 	if err != nil {
 		return substituteForRoot(path), nil, nil
 	}
-	validText, err = os.ReadFile(path)
-	return cfg, validText, err
+	return cfg, validText, nil
 }
 
 // substituteForRoot returns what replaces the invalid config file at path: root's backup, the file without its cluster

@@ -26,7 +26,7 @@ func (m *maintenance) reload(ctx context.Context) {
 	sdNotify(m.log, sdnotify.Reloading)
 	defer sdNotify(m.log, sdnotify.Ready)
 
-	onDisk, err := m.configFile.read()
+	onDisk, text, err := m.configFile.read()
 	if err != nil {
 		m.warnings.Warn("config", "config reload failed, so the agent keeps its running config", err)
 		return
@@ -39,7 +39,7 @@ func (m *maintenance) reload(ctx context.Context) {
 
 	applied, needRestart := m.configFile.runningConfig.SplitChanges(onDisk)
 	summary := describeReload(applied, needRestart)
-	m.configFile.recordReload(onDisk)
+	m.configFile.recordReload(onDisk, text)
 	m.log.Info(summary)
 	sdNotify(m.log, sdnotify.Statusf("%s", summary))
 
@@ -57,6 +57,7 @@ func (m *maintenance) reload(ctx context.Context) {
 		return
 	}
 	m.applyConfig(ctx, next)
+	m.configFile.saveBackup(m.log)
 	m.configFile.warnIfOutdated(m.warnings)
 }
 

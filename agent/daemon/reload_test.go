@@ -51,6 +51,7 @@ func startReloadableAgent(t *testing.T, more string) *reloadableAgent {
 	writeFile(r.t, r.path("mail.log"), "")
 	r.writeConfig(more)
 	conf := newConfigFile(r.path("mxshield.yaml"), true)
+	conf.backupPath = r.path(backupName)
 	cfg := mustLoad(r.t, conf)
 
 	log := slog.New(slog.NewTextHandler(&r.log, nil))
@@ -80,6 +81,15 @@ func (r *reloadableAgent) reload(more string) {
 	if err := syscall.Kill(os.Getpid(), syscall.SIGHUP); err != nil {
 		r.t.Fatal(err)
 	}
+}
+
+// awaitBackup waits until the last valid config contains text.
+func (r *reloadableAgent) awaitBackup(text string) {
+	r.t.Helper()
+	agenttest.Eventually(r.t, "the backup of the config contains "+text, func() bool {
+		backup, _ := os.ReadFile(r.path(backupName))
+		return strings.Contains(string(backup), text)
+	})
 }
 
 // awaitWarning waits until the status has a warning that contains all of the parts.
@@ -153,6 +163,7 @@ metrics: 127.0.0.1:19725
 		"restart required (blocks are kept): metrics")
 
 	agent.awaitWarning("are not in effect: metrics")
+	agent.awaitBackup("honeypot")
 
 	agent.logUnknownRecipients("honeypot@example.org", "198.18.0.1", 1)
 	agenttest.Eventually(t, "the spamtrap causes a block", func() bool {
@@ -183,6 +194,7 @@ metrics: 127.0.0.1:19725
 	agent.awaitWarning("could not start with the reloaded config")
 	agent.await("the agent stays in dry-run mode", func(s *control.Status) bool { return s.DryRun })
 	agent.awaitWarning("dry_run", "systemctl reload")
+	agent.awaitBackup("syn_per_source")
 }
 
 // A reload opens no logs. So an agent that has started without a usable config stays CRITICAL, even in a dry run and
