@@ -52,6 +52,7 @@ type rejoiner struct {
 	peersSignal  chan struct{} // signals that the configured peers have changed
 
 	firstRoundDone chan struct{} // closed when all attempts of the first round have ended
+	resolvedAtOpen bool          // Open has looked up the peers' names, so the first round need not wait for DNS again
 
 	mu              sync.Mutex
 	configuredPeers []*configuredPeer
@@ -108,7 +109,9 @@ func (r *rejoiner) joinMissingPeers(ctx context.Context, firstRound bool) *sync.
 	// attempts, each node waits for this periodic call instead of contacting the member at once.
 	r.joinUnsyncedMembers(ctx)
 
-	r.resolveNames(ctx)
+	if !firstRound || !r.resolvedAtOpen {
+		r.resolveNames(ctx)
+	}
 	r.members.expireMissing()
 	r.forgetUnlisted()
 	configured := r.configuredAddrs()

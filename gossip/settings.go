@@ -195,6 +195,7 @@ func (c *Cluster) listen() (err error) {
 		if err != nil {
 			return err
 		}
+		c.rejoiner.resolvedAtOpen = true
 	}
 	advertise = netip.AddrPortFrom(ip, cmp.Or(advertise.Port(), port))
 

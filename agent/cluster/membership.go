@@ -72,8 +72,6 @@ func (c *Cluster) AwaitFirstJoin(ctx context.Context) {
 		return
 	}
 
-	// Opening the port can use up the whole time, because it waits several seconds for DNS to resolve the peers' names.
-	timeout := time.After(firstJoinTimeout)
 	c.openTried.Wait(ctx)
 	conn := c.transport.Gossip.Load()
 	if conn == nil {
@@ -82,7 +80,7 @@ func (c *Cluster) AwaitFirstJoin(ctx context.Context) {
 
 	select {
 	case <-conn.PeersTried():
-	case <-timeout:
+	case <-time.After(firstJoinTimeout):
 	case <-ctx.Done():
 	}
 }
