@@ -185,7 +185,7 @@ type fileState struct {
 }
 
 // recordReload copies the reloadable settings of cfg into f.runningConfig, and keeps the previous config for a
-// rollback. text is the file from which cfg was read.
+// rollback. text is the new backup, or nil to keep the old one.
 func (f *configFile) recordReload(cfg *config.Config, text []byte) {
 	f.validText = text
 	f.previousConfig = f.runningConfig

@@ -39,6 +39,9 @@ func (m *maintenance) reload(ctx context.Context) {
 
 	applied, needRestart := m.configFile.runningConfig.SplitChanges(onDisk)
 	summary := describeReload(applied, needRestart)
+	if len(needRestart) > 0 {
+		text = nil // the agent may be unable to start with those changes, so the file must not become the backup yet
+	}
 	m.configFile.recordReload(onDisk, text)
 	m.log.Info(summary)
 	sdNotify(m.log, sdnotify.Statusf("%s", summary))

@@ -83,15 +83,6 @@ func (r *reloadableAgent) reload(more string) {
 	}
 }
 
-// awaitBackup waits until the last valid config contains text.
-func (r *reloadableAgent) awaitBackup(text string) {
-	r.t.Helper()
-	agenttest.Eventually(r.t, "the backup of the config contains "+text, func() bool {
-		backup, _ := os.ReadFile(r.path(backupName))
-		return strings.Contains(string(backup), text)
-	})
-}
-
 // awaitWarning waits until the status has a warning that contains all of the parts.
 func (r *reloadableAgent) awaitWarning(parts ...string) {
 	r.t.Helper()
@@ -163,7 +154,6 @@ metrics: 127.0.0.1:19725
 		"restart required (blocks are kept): metrics")
 
 	agent.awaitWarning("are not in effect: metrics")
-	agent.awaitBackup("honeypot")
 
 	agent.logUnknownRecipients("honeypot@example.org", "198.18.0.1", 1)
 	agenttest.Eventually(t, "the spamtrap causes a block", func() bool {
@@ -194,7 +184,37 @@ metrics: 127.0.0.1:19725
 	agent.awaitWarning("could not start with the reloaded config")
 	agent.await("the agent stays in dry-run mode", func(s *control.Status) bool { return s.DryRun })
 	agent.awaitWarning("dry_run", "systemctl reload")
-	agent.awaitBackup("syn_per_source")
+}
+
+// A rollback keeps the earlier reloads. The backup has the last file that was wholly in effect.
+func TestRollbackAndBackupKeepLastWorkingConfig(t *testing.T) {
+	const working = "dry_run: true\nallow: [198.18.9.0/24]\n"
+	agent := startReloadableAgent(t, "dry_run: true\n")
+	agent.reload(working)
+	backupIsWorking := func() bool {
+		backup, _ := os.ReadFile(agent.path(backupName))
+		return strings.HasSuffix(string(backup), working)
+	}
+	agenttest.Eventually(t, "the reload has updated the backup", backupIsWorking)
+
+	agent.reload(working + "metrics: 127.0.0.1:19725\n")
+	agenttest.Eventually(t, "the agent has read the file", func() bool {
+		return strings.Contains(agent.log.String(), "restart required")
+	})
+	agent.awaitWarning("are not in effect: metrics")
+	if !backupIsWorking() {
+		t.Error("the backup has a change that needs a restart")
+	}
+
+	writeFile(t, agent.path("pins"), "") // the eBPF program cannot be loaded
+	agent.reload("dry_run: false\n")
+	agent.awaitWarning("could not start with the reloaded config")
+	if rule := agent.decidingRule("198.18.9.1"); rule != block.RuleConfig {
+		t.Errorf("rule after the rollback = %s, want the allowlist entry of the earlier reload", rule)
+	}
+	if !backupIsWorking() {
+		t.Error("the backup has the file that was rolled back")
+	}
 }
 
 // A reload opens no logs. So an agent that has started without a usable config stays CRITICAL, even in a dry run and

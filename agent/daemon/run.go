@@ -58,7 +58,7 @@ func serve(ctx context.Context, cfg *config.Config, file *configFile, log *slog.
 		case ctx.Err() != nil:
 			return err
 		case err == nil && inst.nextConfig != nil: // a reload needs a restart
-			previous = cfg
+			previous = inst.lastConfig
 			cfg = inst.nextConfig
 		case err != nil && !inst.started && previous != nil: // the restart has failed
 			file.rollBackReload(err)
@@ -106,6 +106,7 @@ type instance struct {
 
 	// The run method sets these fields, from which serve decides what to do next.
 	started    bool           // startup succeeded
+	lastConfig *config.Config // config with all reloads that this instance has applied
 	nextConfig *config.Config // config for the restart; nil if the agent is stopping
 }
 
@@ -282,6 +283,7 @@ func (inst *instance) runTasks(
 	}
 	stopTasks()
 	wg.Wait()
+	inst.lastConfig = maint.cfg
 	select {
 	case inst.nextConfig = <-maint.restartRequests: // a second reload arrived during shutdown
 	default:
